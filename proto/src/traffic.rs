@@ -112,7 +112,7 @@ impl TapFilter {
     pub fn matches(&self, request: &AccessLogEntry) -> bool {
         let Self { service, workload, method, path_prefix, failed } = self;
         let is_of = |peer: &Option<TrafficPeer>| {
-            peer.as_ref().is_some_and(|peer| peer.workload == *workload || peer.app == *workload)
+            peer.as_ref().is_some_and(|peer| [&peer.workload, &peer.owner, &peer.app].contains(&workload))
         };
         let called = request.destination.as_ref().map(|peer| peer.service.as_str());
         (service.is_empty() || called == Some(service))

@@ -193,7 +193,7 @@ struct PeerDocument {
 
 pub(super) fn document(request: &AccessLogEntry) -> RequestDocument<'_> {
     let side = |peer: Option<&TrafficPeer>| {
-        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
+        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster, .. } =
             peer.cloned().unwrap_or_default();
         PeerDocument { namespace, service_account, app, version, service, workload, cluster }
     };

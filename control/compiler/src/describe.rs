@@ -78,6 +78,8 @@ pub struct PortDescription {
 pub struct EndpointDescription {
     /// The name of the workload; empty if it has none.
     pub workload: String,
+    /// For a pod, the name of its topmost owner. Otherwise it is empty.
+    pub owner: String,
     /// The label `version`.
     pub version: String,
     /// `IP:PORT` for each port of the service that it serves, in their order.
@@ -305,6 +307,7 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
         let ports = host.ports.iter().filter_map(|port| port.at(workload));
         EndpointDescription {
             workload: id.map(|id| registered_name(id, workload).to_owned()).unwrap_or_default(),
+            owner: workload.label(types::pod::WORKLOAD_LABEL).to_owned(),
             version: workload.labels.get("version").cloned().unwrap_or_default(),
             addresses: ports.map(|port| host_port(&workload.address, port)).collect(),
         }
@@ -320,6 +323,7 @@ fn peers<'a>(host: &'a Host, compiled: &'a CompiledMesh) -> impl Iterator<Item =
     let imports = imports(&compiled.snapshot, clusterset.map_or(host, Arc::as_ref)).into_iter();
     imports.filter(|(_, import)| import.has_endpoints()).map(|(peer, _)| EndpointDescription {
         workload: String::new(),
+        owner: String::new(),
         version: format!("cluster {}", peer.name()),
         addresses: peer.gateways().iter().map(|gateway| gateway.address.clone()).collect(),
     })

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::State;
 use control::Namespaces;
-use observe::ProxyNode;
+use observe::{ProxyNode, workload_of_instance};
 use proto::mesh::{ObservedMember, ProxiesResponse};
 use serde::Serialize;
 
@@ -76,7 +76,7 @@ fn target_groups(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
             ("job", "meshstore-proxy".to_owned()),
             ("kind", node.kind.to_owned()),
             ("namespace", node.namespace.to_owned()),
-            ("workload", types::names::workload_name(node.name).to_owned()),
+            ("workload", workload_of_instance(node.name, &proxy.owner).to_owned()),
             ("__metrics_path__", "/stats/prometheus".to_owned()),
             ("principal", state.spiffe_id.clone()),
         ];

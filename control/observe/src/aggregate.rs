@@ -257,10 +257,9 @@ impl Observer {
         let services = self.description.services();
         let service = services.iter().find(|service| service.host == host);
         let described = service.into_iter().flat_map(|service| {
-            service
-                .endpoints
-                .iter()
-                .map(|endpoint| (service.namespace.clone(), workload_name(&endpoint.workload).to_owned()))
+            // A proxy of release 0.4.0 reports no owner, so its edges have the guessed name.
+            let names = service.endpoints.iter().flat_map(|one| [one.owner.as_str(), workload_name(&one.workload)]);
+            names.map(|name| (service.namespace.clone(), name.to_owned()))
         });
         let by_app = types::names::service_of_host(host);
         let by_app = by_app.map(|(name, namespace)| (namespace.to_owned(), name.to_owned()));

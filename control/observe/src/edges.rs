@@ -66,7 +66,7 @@ fn denials(mut edge: Edge) -> Option<Edge> {
 /// The key by which edges are sorted and merged.
 fn sort_key(edge: &Edge) -> impl Ord + use<> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| {
-        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
+        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster, .. } =
             traffic_peer.clone().unwrap_or_default();
         (service, app, version, namespace, service_account, workload, cluster)
     };

@@ -28,10 +28,10 @@ use proto::{
     traffic_fields,
 };
 use tracing::debug;
-use types::{SpiffeId, names::workload_name};
+use types::SpiffeId;
 
 use self::{buckets::TimeBuckets, segment::Segment, totals::CumulativeCounters};
-use crate::counts::requests;
+use crate::{counts::requests, workload_names::remove_instance};
 
 pub(crate) use archive::Archive;
 pub(crate) use query::TrafficQuery;
@@ -69,7 +69,7 @@ impl EdgeKey {
     /// The edge that it shares with the other instances of its destination, and the other hosts of its reporter.
     fn of_workloads(&self) -> Self {
         let mut key = Self { reporter_host: None, ..self.clone() };
-        key.destination.workload.truncate(workload_name(&self.destination.workload).len());
+        remove_instance(&mut key.destination);
         key
     }
 

@@ -38,6 +38,7 @@ mod response_cache;
 mod series;
 mod states;
 mod visibility;
+mod workload_names;
 
 use std::{
     path::PathBuf,
@@ -63,6 +64,7 @@ pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_lost, is
 pub use report::unix_time;
 pub use response_cache::ResponseCache;
 pub use states::{AlertState, DeliveryState, MemberRole, PeeringState, Severity, SloState, parse_state};
+pub use workload_names::workload_of_instance;
 
 use self::{
     backends::{Backends, MetricsSource},

@@ -14,6 +14,7 @@ use crate::{
     Observer,
     counts::{number, was_connected},
     series::{Histogram, Sample, Series},
+    workload_names::canonical_service,
 };
 
 type Labels = Vec<(&'static str, String)>;
@@ -150,14 +151,15 @@ fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer
         "" => UNKNOWN.to_owned(),
         name => format!("spiffe://{cluster}/ns/{namespace}/sa/{name}"),
     };
-    let revision = if version.is_empty() && !workload.is_empty() { "latest".to_owned() } else { or_unknown(version) };
+    let revision = if peer.canonical_revision.is_empty() { version } else { &peer.canonical_revision };
+    let revision = if revision.is_empty() && !workload.is_empty() { "latest".to_owned() } else { or_unknown(revision) };
     let values = [
         or_unknown(workload),
         or_unknown(namespace),
         principal,
         or_unknown(app),
         or_unknown(version),
-        or_unknown(if app.is_empty() { workload } else { app }),
+        or_unknown(canonical_service(peer)),
         revision,
         or_unknown(cluster),
     ];
@@ -215,6 +217,20 @@ mod tests {
     fn scraped(edge: Edge) -> String {
         let totals = TrafficResponse { edges: vec![edge], ..TrafficResponse::default() };
         scrape(&totals, Vec::new(), &TrustDomain::parse("cluster.local").expect("valid"))
+    }
+
+    #[test]
+    fn canonical_names_do_not_replace_the_labels_app_and_version() {
+        let peer = TrafficPeer {
+            canonical_service: "postgres".into(),
+            canonical_revision: "17".into(),
+            version: "v1".into(),
+            ..traffic_peer("db", "")
+        };
+        let mut labels = Labels::new();
+        peer_labels(&mut labels, istio_labels::SOURCE, &peer, &TrustDomain::parse("cluster.local").expect("valid"));
+        let values: Vec<_> = labels[3..7].iter().map(|(_, value)| value.as_str()).collect();
+        assert_eq!(values, ["db", "v1", "postgres", "17"]);
     }
 
     #[test]

@@ -50,6 +50,7 @@ struct LastReport {
     unhealthy: Vec<UnhealthyEndpoint>,
     handshakes: Option<Handshakes>,
     host: String,
+    owner: String,
     is_of_pod: bool,
     first_received: Instant,
     received: Instant,
@@ -117,6 +118,7 @@ impl ProxyReports {
             unhealthy: unhealthy.collect(),
             handshakes: report.handshakes.as_ref().map(|all| Handshakes { error: truncate(&all.error), ..*all }),
             host: host.to_owned(),
+            owner: report.workload.as_ref().map(|workload| truncate(&workload.owner)).unwrap_or_default(),
             is_of_pod: false,
             first_received: same_stream.map_or_else(Instant::now, |last| last.first_received),
             received: Instant::now(),
@@ -225,6 +227,7 @@ impl ProxyReports {
             unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
             handshakes: reported.and_then(|reported| reported.handshakes.clone()),
             host: reported.map(|reported| reported.host.clone()).unwrap_or_default(),
+            owner: reported.map(|reported| reported.owner.clone()).unwrap_or_default(),
             age_seconds: reported.map_or(0, |reported| reported.first_received.elapsed().as_secs()),
         };
         // Of the processes of one proxy, the last to connect gets the report. A hot restart has replaced the others.

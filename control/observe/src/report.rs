@@ -17,16 +17,13 @@ use proto::{
 };
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Status, Streaming};
-use types::{
-    DurationHistogram, SpiffeId, TrustDomain,
-    names::{service_of_host, workload_name},
-    pod::NODE_LABEL,
-};
+use types::{DurationHistogram, SpiffeId, TrustDomain, names::service_of_host, pod::NODE_LABEL};
 
 use crate::{
     Observer,
     history::{EdgeKey, History, RAW_RESOLUTION, sum_of_counts},
     proxies::{ProxyKey, ProxyNode},
+    workload_names::remove_instance,
 };
 
 /// Characters of a name in a report.
@@ -167,11 +164,12 @@ pub(crate) fn count_edges(
         let peer = without_local_cluster(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
         let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         // Each run of a job would be a new edge.
-        source.workload.truncate(workload_name(&source.workload).len());
+        remove_instance(&mut source);
         destination.service = truncate(&edge.service);
         let route = truncate(&edge.route);
         if !route.is_empty() {
             destination.workload.clear();
+            destination.owner.clear();
             destination.service_account.clear();
         }
         let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
@@ -266,7 +264,7 @@ pub(crate) fn reporter_workload(spiffe_id: &SpiffeId, workload: TrafficPeer) -> 
 }
 
 pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
-    let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } = traffic_peer;
+    let TrafficPeer { namespace, service_account, app, version, service, workload, cluster, .. } = traffic_peer;
     TrafficPeer {
         namespace: truncate(&namespace),
         service_account: truncate(&service_account),
@@ -275,6 +273,9 @@ pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
         service: truncate(&service),
         workload: truncate(&workload),
         cluster: truncate(&cluster),
+        owner: truncate(&traffic_peer.owner),
+        canonical_service: truncate(&traffic_peer.canonical_service),
+        canonical_revision: truncate(&traffic_peer.canonical_revision),
     }
 }
 

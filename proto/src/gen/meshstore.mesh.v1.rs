@@ -3801,6 +3801,15 @@ pub struct TrafficPeer {
     /// The trust domain of its certificate. In responses it is empty for the local cluster.
     #[prost(string, tag = "7")]
     pub cluster: ::prost::alloc::string::String,
+    /// The recorded name of the workload, such as a pod's topmost owner. If it is empty, that name follows from `workload`.
+    #[prost(string, tag = "8")]
+    pub owner: ::prost::alloc::string::String,
+    /// Istio's canonical service, if it differs from `app`.
+    #[prost(string, tag = "9")]
+    pub canonical_service: ::prost::alloc::string::String,
+    /// Istio's canonical revision, if it differs from `version`.
+    #[prost(string, tag = "10")]
+    pub canonical_revision: ::prost::alloc::string::String,
 }
 /// Traffic between a proxy's workload and a peer.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4036,6 +4045,9 @@ pub struct ObservedProxy {
     /// Seconds since its first report to this member.
     #[prost(uint64, tag = "11")]
     pub age_seconds: u64,
+    /// The `owner` of its workload.
+    #[prost(string, tag = "12")]
+    pub owner: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxiesResponse {

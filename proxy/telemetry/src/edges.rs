@@ -82,10 +82,18 @@ pub(crate) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let spiffe_id = types::SpiffeId::parse(&labels.principal).ok();
     let service_account = spiffe_id.as_ref().and_then(|id| id.service_account());
+    let app = if workload.app.is_empty() { workload.workload_name() } else { &workload.app };
+    let names = workload.names.as_deref();
+    // The peer then equals that of a proxy without these names, so the control plane counts both in one series.
+    let unless_equal =
+        |name: Option<&String>, label: &str| name.filter(|name| *name != label).cloned().unwrap_or_default();
     TrafficPeer {
+        owner: names.map(|names| names.workload.clone()).unwrap_or_default(),
+        canonical_service: unless_equal(names.map(|names| &names.service), app),
+        canonical_revision: unless_equal(names.map(|names| &names.revision), &workload.version),
         namespace: service_account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
         service_account: service_account.map(|(_, service_account)| service_account.to_string()).unwrap_or_default(),
-        app: if workload.app.is_empty() { workload.workload_name().to_owned() } else { workload.app.clone() },
+        app: app.to_owned(),
         version: workload.version.clone(),
         service: String::new(),
         workload: workload.name.clone(),
@@ -162,6 +170,18 @@ mod tests {
         assert_eq!((traffic.succeeded, traffic.client_errors, traffic.durations.iter().sum::<u64>()), (1, 0, 1));
         let expected = Responses { code: 200, flags: "-".to_owned(), count: 1, ..Responses::default() };
         assert_eq!(edge.responses, [expected]);
+    }
+
+    #[test]
+    fn a_reported_pod_has_its_instance_and_its_recorded_names() {
+        let mut labels = orders();
+        labels.workload.name = "orders-db-0".to_owned();
+        labels.workload.names = types::pod::WorkloadNames::parse("orders-db;orders;17").map(Arc::new);
+        let TrafficPeer { workload, owner, canonical_service, canonical_revision, version, .. } = traffic_peer(&labels);
+        assert_eq!(
+            [workload, owner, canonical_service, canonical_revision, version],
+            ["orders-db-0", "orders-db", "", "17", "v1"]
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ fn service(namespace: &str, name: &str, versions: &[&str]) -> ServiceDescription
     let endpoint = |version: &&str| EndpointDescription {
         workload: format!("{name}-{version}"),
         version: (*version).to_owned(),
-        addresses: Vec::new(),
+        ..EndpointDescription::default()
     };
     ServiceDescription {
         namespace: namespace.to_owned(),

@@ -17,7 +17,10 @@ use proto::{
 };
 
 use super::exporter::Metrics;
-use crate::series::{Sample, Series};
+use crate::{
+    series::{Sample, Series},
+    workload_names::canonical_service,
+};
 
 pub(crate) fn string_attribute(key: &str, value: &str) -> KeyValue {
     attribute(key, Value::StringValue(value.to_owned()))
@@ -39,10 +42,10 @@ pub(crate) fn logs(requests: &[&AccessLogEntry]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };
-        let TrafficPeer { namespace, workload, app, version, .. } = own.clone().unwrap_or_default();
+        let own = own.clone().unwrap_or_default();
         // As in spans, so that a backend can join both.
-        let name =
-            format!("{}.{namespace}", if app.is_empty() { types::names::workload_name(&workload) } else { &app });
+        let name = format!("{}.{}", canonical_service(&own), own.namespace);
+        let TrafficPeer { namespace, version, .. } = own;
         by_workload.entry((namespace, name, version)).or_default().push(record(request));
     }
     let resource_logs = by_workload.into_iter().map(|((namespace, name, version), log_records)| {

@@ -8,12 +8,13 @@ use std::{
     sync::Arc,
 };
 
-use compiler::ServiceDescription;
+use compiler::{EndpointDescription, ServiceDescription};
 use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
 use serde::Serialize;
 use types::names::workload_name;
 
 use super::health::{Health, HealthStatus, Symptom};
+use crate::workload_names::{workload_of, workload_of_instance};
 use crate::{
     counts::requests,
     proxies::{ProxyNode, is_lost},
@@ -211,7 +212,7 @@ impl Catalog {
             let node = ProxyNode::of_proxy(proxy);
             let name = (node.namespace.to_owned(), node.name.to_owned());
             if node.kind == "gateway" {
-                catalog.gateways.insert((name.0.clone(), workload_name(&name.1).to_owned()));
+                catalog.gateways.insert((name.0.clone(), workload_of_instance(node.name, &proxy.owner).to_owned()));
             }
             reporting.insert(name, proxy);
         }
@@ -219,7 +220,8 @@ impl Catalog {
             let name = (service.namespace.clone(), service.name.clone());
             catalog.hosts.insert(service.host.clone(), name.clone());
             for endpoint in service.endpoints.iter().filter(|endpoint| !endpoint.workload.is_empty()) {
-                catalog.add_workload(&name, &service.namespace, &endpoint.workload, &endpoint.version, &reporting);
+                let EndpointDescription { workload, owner, version, .. } = endpoint;
+                catalog.add_workload(&name, &service.namespace, workload, owner, version, &reporting);
             }
             catalog.described.insert(name, index);
         }
@@ -227,8 +229,8 @@ impl Catalog {
         for destination in edges.iter().filter_map(|edge| edge.destination.as_ref()) {
             if let Some(service) = catalog.service_at(&destination.service).filter(|_| !destination.workload.is_empty())
             {
-                let TrafficPeer { namespace, workload, version, .. } = destination;
-                catalog.add_workload(&service, namespace, workload, version, &reporting);
+                let TrafficPeer { namespace, workload, owner, version, .. } = destination;
+                catalog.add_workload(&service, namespace, workload, owner, version, &reporting);
             }
         }
         for proxy in reporting.into_values() {
@@ -251,8 +253,8 @@ impl Catalog {
     /// The gateway, or the first service, of which a proxy is an instance.
     pub fn node_of(&self, proxy: &ObservedProxy) -> NodeKey {
         let ProxyNode { namespace, name, .. } = ProxyNode::of_proxy(proxy);
-        let workload = workload_name(name).to_owned();
-        self.caller(&TrafficPeer { namespace: namespace.to_owned(), workload, ..TrafficPeer::default() })
+        let owner = workload_of_instance(name, &proxy.owner).to_owned();
+        self.caller(&TrafficPeer { namespace: namespace.to_owned(), owner, ..TrafficPeer::default() })
     }
 
     /// The instances of a node that have a proxy, by their names.
@@ -276,6 +278,7 @@ impl Catalog {
         service: &NamespacedName,
         namespace: &str,
         name: &str,
+        owner: &str,
         version: &str,
         proxies: &HashMap<NamespacedName, &ObservedProxy>,
     ) {
@@ -290,7 +293,10 @@ impl Catalog {
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
         self.workloads_by_service.insert((service.clone(), name.to_owned()), known);
-        self.workloads.entry((namespace.to_owned(), workload_name(name).to_owned())).or_insert_with(|| service.clone());
+        // A proxy of release 0.4.0 reports no owner, so its edges have the guessed name.
+        for workload in [workload_of_instance(name, owner), workload_name(name)] {
+            self.workloads.entry((namespace.to_owned(), workload.to_owned())).or_insert_with(|| service.clone());
+        }
     }
 
     /// The nodes of the configuration's services, and of their versions.
@@ -314,14 +320,14 @@ impl Catalog {
         self.services.get(*self.described.get(service)?)
     }
 
-    /// The first service that selects a workload or one of its instances.
-    pub fn service_of(&self, workload: &NamespacedName) -> Option<&NamespacedName> {
-        self.workloads.get(&(workload.0.clone(), workload_name(&workload.1).to_owned()))
+    /// The first service that selects the workload of an instance.
+    pub fn service_of(&self, instance: &NamespacedName) -> Option<&NamespacedName> {
+        self.workloads.get(&(instance.0.clone(), workload_name(&instance.1).to_owned()))
     }
 
-    /// `name`: that of the workload, or of one of its instances.
+    /// Whether the workload with this name is a gateway.
     pub fn is_gateway(&self, namespace: &str, name: &str) -> bool {
-        self.gateways.contains(&(namespace.to_owned(), workload_name(name).to_owned()))
+        self.gateways.contains(&(namespace.to_owned(), name.to_owned()))
     }
 
     /// The workloads of a service that are registered, or were called.
@@ -354,9 +360,10 @@ impl Catalog {
 
     /// The node at the source of an edge.
     pub fn caller(&self, traffic_peer: &TrafficPeer) -> NodeKey {
-        let TrafficPeer { namespace, service_account, app, version, workload, .. } = traffic_peer;
+        let TrafficPeer { namespace, service_account, app, version, .. } = traffic_peer;
+        let workload = workload_of(traffic_peer);
         let name = |name: &str| (namespace.clone(), name.to_owned());
-        let names = [workload, app, service_account].into_iter().find(|name| !name.is_empty());
+        let names = [workload, app.as_str(), service_account.as_str()].into_iter().find(|name| !name.is_empty());
         let Some(known) = names else { return NodeKey::Client };
         let app = if app.is_empty() { known } else { app };
         if !traffic_peer.cluster.is_empty() {
@@ -364,14 +371,14 @@ impl Catalog {
             return NodeKey::Remote(cluster.clone(), name(app));
         }
         if self.is_gateway(namespace, known) {
-            return NodeKey::Gateway(name(workload_name(known)));
+            return NodeKey::Gateway(name(known));
         }
-        let service = self.service_of(&name(workload)).cloned().unwrap_or_else(|| name(app));
+        let service = self.workloads.get(&name(workload)).cloned().unwrap_or_else(|| name(app));
         if version.is_empty() { NodeKey::Service(service) } else { NodeKey::Version(service, version.clone()) }
     }
 
     pub(crate) fn callee(&self, traffic_peer: &TrafficPeer) -> NodeKey {
-        if self.is_gateway(&traffic_peer.namespace, &traffic_peer.workload)
+        if self.is_gateway(&traffic_peer.namespace, workload_of(traffic_peer))
             || traffic_peer.service.is_empty()
             || !traffic_peer.cluster.is_empty()
         {
@@ -414,5 +421,49 @@ impl Catalog {
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if disconnected.len() == all.len() { Health::Down } else { Health::Degraded };
         HealthStatus::new(health, Symptom::Endpoints, reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::ProxyState;
+
+    use super::*;
+
+    fn name(name: &str) -> NamespacedName {
+        ("shop".to_owned(), name.to_owned())
+    }
+
+    fn peer(workload: &str, owner: &str) -> TrafficPeer {
+        TrafficPeer {
+            namespace: "shop".into(),
+            workload: workload.into(),
+            owner: owner.into(),
+            ..TrafficPeer::default()
+        }
+    }
+
+    #[test]
+    fn a_caller_is_found_by_its_owner_and_by_the_name_that_an_older_proxy_reports() {
+        let edges =
+            [("postgres", "db-0", "db"), ("backend", "api-7d4b9c8f6d-x7k2p", "api")].map(|(service, pod, owner)| {
+                let service = format!("{service}.shop.svc.cluster.local");
+                Edge { destination: Some(TrafficPeer { service, ..peer(pod, owner) }), ..Edge::default() }
+            });
+        let state = Some(ProxyState { id: "router~10.0.0.1~edge-0.shop~x".into(), ..ProxyState::default() });
+        let gateway = ObservedProxy { state, owner: "edge".into(), ..ObservedProxy::default() };
+        let catalog = Catalog::new(Arc::default(), &edges, [&gateway]);
+        for (workload, owner, service) in [
+            ("db", "", "postgres"),
+            ("db-1", "db", "postgres"),
+            ("db-0", "", "postgres"),
+            ("api-xk2bq", "api-xk2bq", "api-xk2bq"),
+        ] {
+            assert_eq!(catalog.caller(&peer(workload, owner)), NodeKey::Service(name(service)), "{workload} {owner:?}");
+        }
+        assert_eq!(catalog.caller(&peer("edge", "")), NodeKey::Gateway(name("edge")));
+        assert_eq!(catalog.node_of(&gateway), NodeKey::Gateway(name("edge")));
+        let instances: Vec<_> = catalog.workloads(&name("postgres")).map(|(instance, _)| instance.clone()).collect();
+        assert_eq!(instances, ["db-0"]);
     }
 }

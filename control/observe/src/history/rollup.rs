@@ -6,7 +6,10 @@
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
-use proto::{mesh::Traffic, traffic_fields};
+use proto::{
+    mesh::{Traffic, TrafficPeer},
+    traffic_fields,
+};
 use types::names::workload_name;
 
 use super::{
@@ -124,8 +127,8 @@ impl Rollup {
         if let Some(index) = self.indexes.get(key) {
             return Some(*index);
         }
-        let instance = &key.destination.workload;
-        let has_detail = key.reporter_host.is_some() || workload_name(instance) != instance;
+        let TrafficPeer { workload: instance, owner, .. } = &key.destination;
+        let has_detail = key.reporter_host.is_some() || !owner.is_empty() || workload_name(instance) != instance;
         if self.grouping == Grouping::Instances || !has_detail {
             return self.insert(Arc::clone(key));
         }

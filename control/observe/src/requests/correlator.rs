@@ -109,6 +109,9 @@ fn merged_peer(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<T
         version: first(own.version, other.version),
         service: first(own.service, other.service),
         workload: first(own.workload, other.workload),
+        owner: first(own.owner, other.owner),
+        canonical_service: first(own.canonical_service, other.canonical_service),
+        canonical_revision: first(own.canonical_revision, other.canonical_revision),
         cluster: own.cluster,
     })
 }

@@ -149,7 +149,8 @@ fn endpoint(tag: &str) -> TrafficPeer {
     let namespace = next();
     let app = next();
     let version = next();
-    TrafficPeer { workload, namespace, app, version, ..TrafficPeer::default() }
+    let owner = types::pod::WorkloadNames::of_endpoint(tag).map(|names| names.workload).unwrap_or_default();
+    TrafficPeer { namespace, app, version, workload, owner, ..TrafficPeer::default() }
 }
 
 fn socket(address: Address) -> Option<String> {

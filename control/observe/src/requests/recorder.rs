@@ -17,7 +17,7 @@ use proto::mesh::{
     AccessLogEntry, Edge, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient,
 };
 use tonic::Status;
-use types::{SpiffeId, names::workload_name};
+use types::SpiffeId;
 
 use super::{
     access::check_service,
@@ -30,6 +30,7 @@ use crate::{
     counts::failures,
     history::QueryRange,
     report::{truncate, unix_time},
+    workload_names::remove_instance,
 };
 
 /// The failed requests of one edge.
@@ -50,7 +51,7 @@ type EdgeKey = (TrafficPeer, String, bool);
 
 fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound: bool) -> EdgeKey {
     let mut source = source.cloned().unwrap_or_default();
-    source.workload.truncate(workload_name(&source.workload).len());
+    remove_instance(&mut source);
     source.service.clear();
     (source, destination.map(|peer| peer.service.clone()).unwrap_or_default(), inbound)
 }
