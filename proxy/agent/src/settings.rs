@@ -576,6 +576,8 @@ types::limits! {
         pub metric_label_sets_max: usize = 10_000,
         /// Values of labels that `Telemetry` resources add to metrics; more are labelled `unknown`.
         pub metric_tag_values_max: usize = 1_000,
+        /// A series of the metrics expires after it has been idle for this time, at the latest after twice this time.
+        pub metric_idle_timeout: Duration = Duration::from_hours(1),
         /// Concurrent Workload API connections for each user of this host.
         pub workload_api_connections_max: usize = 256,
         /// Interval of the workload's health check.

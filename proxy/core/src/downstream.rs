@@ -7,7 +7,7 @@ use std::{
 
 use filters::{ConnectionInfo, ProxiedConnection, without_port};
 use parking_lot::Mutex;
-use telemetry::{PeerLabelsId, Telemetry};
+use telemetry::{InternedPeer, PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
 
 /// The client at the other end of a connection.
@@ -20,18 +20,18 @@ pub(crate) struct Downstream {
     pub(crate) is_gateway: bool,
     /// Whether the client is a sidecar that has negotiated multiplexed HTTP/1.1.
     pub(crate) multiplexes_http1: bool,
-    pub(crate) labels: PeerLabelsId,
+    pub(crate) labels: InternedPeer,
     /// The workload that the client's sidecar last sent as peer metadata, and its labels.
     pub(crate) peer_metadata: Arc<Mutex<Option<PeerMetadata>>>,
     /// The original destination, if the connection was captured.
     pub(crate) destination: Option<Destination>,
 }
 
-type PeerMetadata = (Vec<u8>, PeerLabelsId);
+type PeerMetadata = (Vec<u8>, InternedPeer);
 
 impl Downstream {
     /// A client of which only the connection is known so far.
-    pub(crate) fn new(info: ConnectionInfo, labels: PeerLabelsId) -> Self {
+    pub(crate) fn new(info: ConnectionInfo, labels: InternedPeer) -> Self {
         Self {
             info,
             proxied: None,
@@ -45,16 +45,15 @@ impl Downstream {
 
     /// The labels of the client that sent a request with this peer metadata.
     pub(crate) fn labels_of(&self, metadata: Option<&[u8]>, telemetry: &Telemetry) -> PeerLabelsId {
-        let Some(metadata) = metadata else { return self.labels };
+        let Some(metadata) = metadata else { return self.labels.id };
         let mut last = self.peer_metadata.lock();
         if let Some((known, labels)) = &*last
             && *known == metadata
         {
-            return *labels;
+            return labels.id;
         }
-        let labels = telemetry.labels_from_metadata(self.labels, metadata).unwrap_or(self.labels);
-        *last = Some((metadata.to_vec(), labels));
-        labels
+        let labels = telemetry.labels_from_metadata(self.labels.id, metadata).unwrap_or_else(|| self.labels.clone());
+        last.insert((metadata.to_vec(), labels)).1.id
     }
 }
 

@@ -272,6 +272,12 @@ impl DataPlane {
         });
         tasks.spawn_restarting("overload", move || overload::supervise(connections.clone(), problems.clone()));
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone(), budget.clone()));
+        let telemetry = shared.telemetry.clone();
+        let idle_timeout = limits.metric_idle_timeout.max(SWEEP_INTERVAL);
+        tasks.spawn_restarting("metric-expiry", move || {
+            let telemetry = telemetry.clone();
+            async move { telemetry.expire_idle_series(idle_timeout).await }
+        });
         let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), outbound, config);
         let ready = Arc::<SharedFlag>::default();

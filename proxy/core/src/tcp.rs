@@ -123,7 +123,7 @@ impl Upstream {
                 connected => connected?,
             };
             return Ok(Self {
-                labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())),
+                labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())).id,
                 socket: BufferedSocket::new(connected.io),
                 timeouts: cluster.config.tcp.timeouts,
                 _in_flight: in_flight,

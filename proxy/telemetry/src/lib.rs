@@ -7,6 +7,7 @@
 //!
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
 //! - Label cardinality is bounded. Beyond the bound, the labels are `unknown`.
+//! - Idle series expire, and free their labels.
 //! - Logging a request or sending a span never waits. If a queue is full, the line or span is dropped and counted.
 //! - A request that is neither logged nor tapped nor traced is only counted, unless it has failed or is the slowest of
 //!   its kind.
@@ -60,7 +61,7 @@ pub use metrics::{
     ActiveRequest, InFlightId, ProxyStats, RequestKey, RequestProtocol, RequestStats, Shard, StreamKey, TcpKey,
     UploadProgress,
 };
-pub use peer_labels::{LocalWorkload, PeerLabelsId};
+pub use peer_labels::{InternedPeer, LocalWorkload, PeerLabelsId};
 pub use tags::TagsId;
 pub use trace::{ClientSpans, Trace, trace_of};
 
@@ -73,6 +74,8 @@ pub struct Telemetry {
     peers: Mutex<LabelTable<PeerLabels>>,
     tags: Mutex<LabelTable<Tags>>,
     shards: Box<[Mutex<Shard>]>,
+    /// A scrape and an expiry each hold this lock throughout, so that a scrape sees each count exactly once.
+    carried_over: Mutex<metrics::CarriedOver>,
     /// By worker.
     pub calls: Box<[CallTable]>,
     logs: LogFiles,
@@ -108,6 +111,7 @@ impl Telemetry {
             peers: Mutex::new(LabelTable::new(PeerLabels::default(), limits.metric_label_sets_max)),
             tags: Mutex::new(LabelTable::new(Tags::default(), limits.metric_tag_values_max)),
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
+            carried_over: Mutex::default(),
             calls: (0..limits.worker_count()).map(|_| CallTable::default()).collect(),
             logs: LogFiles::open(config)?,
             taps: Taps::default(),
@@ -134,7 +138,7 @@ impl Telemetry {
     }
 
     /// The labels of a client with the workload from its peer metadata. `None` if the client is unauthenticated.
-    pub fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &[u8]) -> Option<PeerLabelsId> {
+    pub fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &[u8]) -> Option<InternedPeer> {
         let mut labels = PeerLabels::clone(&self.peer(client));
         let workload = peer_metadata::decode(metadata).filter(|_| labels.mutual_tls)?;
         let namespace = std::mem::take(&mut labels.workload.namespace);

@@ -2,6 +2,7 @@
 //!
 //! - Each worker counts in a [`Shard`] of its own, by interned label IDs. A scrape merges them and finds the labels.
 
+mod expiry;
 mod histogram;
 mod labels;
 mod proxy_stats;
@@ -14,6 +15,8 @@ use filters::{Direction, ResponseFlags};
 use histogram::Histogram;
 
 use super::{PeerLabelsId, TagsId};
+
+pub(crate) use scrape::CarriedOver;
 
 pub use proxy_stats::ProxyStats;
 pub use shard::{ActiveRequest, InFlightId, Shard, UploadProgress};
@@ -122,6 +125,14 @@ struct TcpCounts {
     reset: u64,
     received: u64,
     sent: u64,
+}
+
+/// A copy of some counts of the shards. Several workers may have the same key.
+#[derive(Default)]
+struct KeyedCounts {
+    requests: Vec<(RequestKey, RequestCounts)>,
+    streams: Vec<(StreamKey, StreamCounts)>,
+    connections: Vec<(TcpKey, TcpCounts)>,
 }
 
 /// Counts that can be added up.

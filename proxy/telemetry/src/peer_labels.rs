@@ -31,8 +31,8 @@ impl OwnWorkload {
 }
 
 impl Telemetry {
-    /// Gives the proxy's own workload the names of its pod. Only the first call has an effect, because other names would
-    /// move all counts so far to new series.
+    /// Gives the proxy's own workload the names of its pod. Only the first call has an effect, because other names
+    /// would move all counts so far to new series.
     pub fn name_workload(&self, names: &Arc<WorkloadNames>) {
         self.named.get_or_init(|| {
             let workload = Workload { names: Some(names.clone()), ..self.configured.workload.clone() };
@@ -44,9 +44,13 @@ impl Telemetry {
         self.named.get().unwrap_or(&self.configured)
     }
 
-    /// The interned ID of a peer's labels. Called for each connection and cluster, not for each request.
-    pub fn peer_labels(&self, labels: PeerLabels) -> PeerLabelsId {
-        self.peers.lock().intern(labels).map_or(PeerLabelsId::UNKNOWN, PeerLabelsId)
+    /// Interns a peer's labels. Called for each connection and cluster, not for each request.
+    pub fn peer_labels(&self, labels: PeerLabels) -> InternedPeer {
+        let mut peers = self.peers.lock();
+        let Some(id) = peers.intern(labels) else { return InternedPeer::default() };
+        // An expiry that is under way may have read the shards already, and would miss a short connection's series.
+        peers.keep(id);
+        InternedPeer { id: PeerLabelsId(id), _labels: Some(peers.get(id)) }
     }
 
     /// The labels with this ID.
@@ -76,9 +80,18 @@ impl Telemetry {
     }
 }
 
+/// Keeps the labels of a peer from expiring. Connections, clusters and endpoints hold one, because they may be idle for
+/// any time. A request copies only the ID. The default has [`PeerLabelsId::UNKNOWN`].
+#[derive(Clone, Debug, Default)]
+pub struct InternedPeer {
+    /// The ID by which the shards count the peer.
+    pub id: PeerLabelsId,
+    _labels: Option<Arc<PeerLabels>>,
+}
+
 /// The interned ID of a [`PeerLabels`]. The default is [`Self::UNKNOWN`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct PeerLabelsId(u32);
+pub struct PeerLabelsId(pub(crate) u32);
 
 impl PeerLabelsId {
     /// Nothing is known about the peer.
@@ -94,7 +107,8 @@ mod tests {
     #[test]
     fn a_proxy_keeps_the_first_names_of_its_pod_and_sends_them_to_its_peers() {
         let workload = Workload { name: "db-0".to_owned(), ..Workload::default() };
-        let telemetry = Telemetry::new(LocalWorkload { workload, ..LocalWorkload::default() }, &Config::default()).unwrap();
+        let telemetry =
+            Telemetry::new(LocalWorkload { workload, ..LocalWorkload::default() }, &Config::default()).unwrap();
         for names in ["db;postgres;17", "other;;"] {
             telemetry.name_workload(&Arc::new(WorkloadNames::parse(names).unwrap()));
         }
@@ -102,6 +116,9 @@ mod tests {
         let (own, _) = telemetry.source_and_destination(Direction::Outbound, unknown, unknown);
         assert_eq!((own.workload.name.as_str(), own.workload.workload_name()), ("db-0", "db"));
         let sent = peer_metadata::decode(telemetry.own_metadata().unwrap().as_bytes()).unwrap();
-        assert_eq!([sent.workload_name(), sent.canonical_service(), sent.canonical_revision()], ["db", "postgres", "17"]);
+        assert_eq!(
+            [sent.workload_name(), sent.canonical_service(), sent.canonical_revision()],
+            ["db", "postgres", "17"]
+        );
     }
 }

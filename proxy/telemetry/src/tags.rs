@@ -16,7 +16,7 @@ pub(crate) struct Tags {
 
 /// The interned ID of the labels that a `Telemetry` resource adds. By default, metrics are unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct TagsId(u32);
+pub struct TagsId(pub(crate) u32);
 
 impl Telemetry {
     /// The labels that a listener adds to metrics. `stream_info`: the request, if they depend on it.
@@ -27,7 +27,10 @@ impl Telemetry {
         let id = tags.intern(Tags { overrides: overrides.clone(), values });
         // Beyond the cardinality limit, new values are not distinguished.
         let unknown = || Tags { overrides: overrides.clone(), values: overrides.unknown_values() };
-        TagsId(id.unwrap_or_else(|| tags.intern_unbounded(unknown())))
+        let id = id.unwrap_or_else(|| tags.intern_unbounded(unknown()));
+        // An expiry that is under way may have read the shards already, and would miss the request's series.
+        tags.keep(id);
+        TagsId(id)
     }
 
     pub(crate) fn tags_with(&self, id: TagsId) -> Option<Arc<Tags>> {

@@ -28,7 +28,7 @@ use proto::{
     },
     google::protobuf::{Any, BoolValue},
 };
-use telemetry::{PeerLabelsId, TagsId};
+use telemetry::{InternedPeer, TagsId};
 use tokio_util::sync::CancellationToken;
 use xds::ListenerConfig;
 
@@ -105,7 +105,7 @@ impl TestListener {
             config,
             policy_version: 0,
             peer_ip: info.peer_address.ip().to_string(),
-            downstream: Downstream::new(info, PeerLabelsId::UNKNOWN).into(),
+            downstream: Downstream::new(info, InternedPeer::default()).into(),
             client_cert: None,
             drain: CancellationToken::new(),
             activity: Arc::default(),

@@ -123,7 +123,7 @@ impl RequestRecord {
     ) -> Box<Self> {
         in_box(|| Self {
             started: Instant::now(),
-            source: connection.downstream.labels,
+            source: connection.downstream.labels.id,
             client: None,
             grpc: is_grpc(&head.headers),
             body_stats,

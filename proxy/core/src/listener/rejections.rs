@@ -39,19 +39,25 @@ impl RejectionReporter {
         let telemetry = &shared.telemetry;
         let snapshot = shared.snapshot.load();
         let cluster = config.workload_cluster().and_then(|name| snapshot.clusters.get(name));
-        let destination = cluster.map(|cluster| cluster.labels).unwrap_or_default();
+        let destination = cluster.map(|cluster| cluster.labels.id).unwrap_or_default();
         // The flag is Envoy's for a connection without a filter chain. A tap counts only flagged connections as failed.
         let flags = ResponseFlags::NO_ROUTE_FOUND;
         let direction = config.direction;
-        let key =
-            TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
+        let key = TcpKey {
+            direction,
+            source: client.labels.id,
+            destination,
+            flags,
+            tags: TagsId::default(),
+            is_denied: true,
+        };
         let is_recorded = telemetry.shard(worker).tcp_denied(key);
         let is_shown = telemetry.records_all_requests()
             && self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_ok();
         if !is_recorded && !is_shown {
             return;
         }
-        let (source, destination) = telemetry.source_and_destination(direction, client.labels, destination);
+        let (source, destination) = telemetry.source_and_destination(direction, client.labels.id, destination);
         let begun = StreamInfo::begin(direction, client.info.clone(), None);
         let stream_info = StreamInfo { source, destination, flags, rejection: Some(reason), ..begun };
         if is_recorded {

@@ -40,7 +40,7 @@ impl<'a> ConnectionReporter<'a> {
         downstream: &'a Downstream,
         cluster: &'a str,
     ) -> Self {
-        let source = downstream.labels;
+        let source = downstream.labels.id;
         let destination = PeerLabelsId::UNKNOWN;
         let key = TcpKey {
             direction: config.direction,
@@ -73,7 +73,7 @@ impl<'a> ConnectionReporter<'a> {
         match &attempt.outcome {
             Ok(upstream) => self.key.destination = upstream.labels,
             Err(error) => {
-                self.key.destination = attempt.cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
+                self.key.destination = attempt.cluster.as_ref().map(|cluster| cluster.labels.id).unwrap_or_default();
                 self.key.flags = error.flags();
                 let Downstream { info, destination, .. } = self.downstream;
                 let peer = info.peer_address;
@@ -97,7 +97,7 @@ impl<'a> ConnectionReporter<'a> {
         match outcome {
             Ok(endpoint) => {
                 self.upstream = Some(endpoint.address);
-                self.key.destination = endpoint.labels(None);
+                self.key.destination = endpoint.labels(None).id;
             }
             Err(failure) => self.key.flags = failure.flags(),
         }

@@ -14,7 +14,7 @@ use codecs::http2::{WindowBudget, Windows};
 use filters::{PeerLabels, Service};
 use net::AddressFilter;
 use quick_cache::sync::Cache;
-use telemetry::{PeerLabelsId, Telemetry};
+use telemetry::{InternedPeer, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
@@ -46,7 +46,7 @@ pub(crate) struct Cluster {
     terminating: HashMap<SocketAddr, Arc<Endpoint>>,
     pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
-    pub(crate) labels: PeerLabelsId,
+    pub(crate) labels: InternedPeer,
 }
 
 impl fmt::Debug for Cluster {

@@ -122,7 +122,7 @@ impl Endpoint {
         let in_flight = self.track_in_flight();
         let connected =
             cluster.open_stream(self, client).await.map_err(|failure| SendFailure::Connect(failure.into()))?;
-        let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
+        let labels = self.labels(connected.peer.map(|peer| peer.to_string())).id;
         let pooled = PooledConnection {
             held: None,
             worker,

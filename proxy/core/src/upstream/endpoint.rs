@@ -11,7 +11,7 @@ use std::{
 };
 
 use filters::{PeerLabels, Service, Workload};
-use telemetry::{PeerLabelsId, Telemetry};
+use telemetry::{InternedPeer, PeerLabelsId, Telemetry};
 use tls::SessionCache;
 use tokio_rustls::rustls::ClientConfig;
 use xds::{EndpointId, Transport};
@@ -37,7 +37,7 @@ pub(crate) struct Endpoint {
     pub(crate) pools: Arc<[LazyPool]>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
-    last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
+    last_labels: parking_lot::Mutex<Option<InternedPeer>>,
 }
 
 impl fmt::Debug for Endpoint {
@@ -96,19 +96,19 @@ impl Endpoint {
     }
 
     /// The endpoint, as telemetry labels it.
-    pub(crate) fn labels(&self, principal: Option<String>) -> PeerLabelsId {
+    pub(crate) fn labels(&self, principal: Option<String>) -> InternedPeer {
         let labels = self.intern_labels(principal.is_some(), principal.unwrap_or_default());
-        *self.last_labels.lock() = Some(labels);
+        *self.last_labels.lock() = Some(labels.clone());
         labels
     }
 
     /// The endpoint's labels before a response: those of its last connection, or without an identity.
     pub(crate) fn expected_labels(&self) -> PeerLabelsId {
         let mutual_tls = matches!(self.connector.settings.transport, Transport::Tls(_));
-        *self.last_labels.lock().get_or_insert_with(|| self.intern_labels(mutual_tls, String::new()))
+        self.last_labels.lock().get_or_insert_with(|| self.intern_labels(mutual_tls, String::new())).id
     }
 
-    fn intern_labels(&self, mutual_tls: bool, principal: String) -> PeerLabelsId {
+    fn intern_labels(&self, mutual_tls: bool, principal: String) -> InternedPeer {
         let workload = Workload::clone(&self.workload);
         let service = Service::clone(&self.service);
         self.telemetry.peer_labels(PeerLabels { workload, service, principal, mutual_tls })

@@ -19,7 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use telemetry::PeerLabelsId;
+use telemetry::InternedPeer;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 
 use super::{
@@ -75,9 +75,8 @@ struct PoolState {
 }
 
 /// What the handshake of a new connection has established, for either version of HTTP.
-#[derive(Clone, Copy)]
 pub(super) struct ConnectionFacts {
-    pub(super) labels: PeerLabelsId,
+    pub(super) labels: InternedPeer,
     pub(super) address: SocketAddr,
     pub(super) has_metadata: bool,
     pub(super) key: PoolKey,
@@ -87,7 +86,7 @@ pub(super) struct ConnectionFacts {
 /// An HTTP/1.1 connection.
 pub(crate) struct Http1Connection {
     pub(crate) client: Client,
-    pub(crate) labels: PeerLabelsId,
+    pub(crate) labels: InternedPeer,
     /// The address at the time of connecting. The endpoint's address may have changed since.
     pub(crate) address: SocketAddr,
     /// Whether the connection has begun with the peer metadata, so that its requests need none.
@@ -103,7 +102,7 @@ pub(crate) struct Http1Connection {
 /// An HTTP/2 connection, shared by its streams.
 pub(crate) struct Http2Connection {
     pub(super) client: http2_client::Client,
-    pub(crate) labels: PeerLabelsId,
+    pub(crate) labels: InternedPeer,
     pub(crate) address: SocketAddr,
     /// Whether the connection has begun with the peer metadata, so that its requests need none.
     pub(super) has_metadata: bool,

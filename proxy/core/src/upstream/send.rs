@@ -74,7 +74,9 @@ pub(crate) async fn send(
             },
         };
         peer_metadata::remove(&mut head.headers);
-        if !checkout.has_metadata() && let Some(own) = endpoint.own_metadata() {
+        if !checkout.has_metadata()
+            && let Some(own) = endpoint.own_metadata()
+        {
             head.headers.insert(X_ENVOY_PEER_METADATA, own);
         }
         let is_reused = checkout.is_reused();
@@ -124,8 +126,8 @@ impl Checkout {
     /// The labels and the address of the connection's other end.
     fn peer(&self) -> (PeerLabelsId, SocketAddr) {
         match self {
-            Self::H1(connection) => (connection.labels, connection.address),
-            Self::H2(stream) => (stream.connection.labels, stream.connection.address),
+            Self::H1(connection) => (connection.labels.id, connection.address),
+            Self::H2(stream) => (stream.connection.labels.id, stream.connection.address),
         }
     }
 }

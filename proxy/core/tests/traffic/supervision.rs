@@ -47,7 +47,7 @@ async fn the_metrics_name_each_task() {
     let metrics = proxy.metrics().await;
     let up = metrics.lines().filter_map(|line| line.strip_prefix("meshstore_task_up{task=\"")?.strip_suffix("\"} 1"));
     let expected = "accept access-log admin ads certificate-renewal configuration-cache control-plane-connection \
-                    dns-lookup ext-authz-cache idle-connections jwt-bundle memory overload probe-watch rate-limits registration registration-entries \
+                    dns-lookup ext-authz-cache idle-connections jwt-bundle memory metric-expiry overload probe-watch rate-limits registration registration-entries \
                     reports request-export span-export standby-configuration worker workload-api workload-health-check";
     assert_eq!(up.collect::<Vec<_>>().join(" "), expected);
     proxy.stop().await;

@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 use types::prometheus::Exposition;
 use xds::{Labels, Metric};
 
-use super::{Counts, Histogram, RequestCounts, StreamCounts, TcpCounts};
+use super::{Counts, Histogram, KeyedCounts, RequestCounts, StreamCounts, TcpCounts};
 use crate::{Telemetry, tags::Tags};
 
 /// Counts by their labels.
@@ -41,47 +41,101 @@ impl<C: Counts> Series<C> {
         }
         Cow::Owned(series)
     }
+
+    /// Writes the families, with the counts that their series have carried over.
+    fn write(&self, exposition: &mut Exposition, families: &[Family<C>], carried_over: &ByFamily<C>) {
+        for &(metric, name, help, value) in families {
+            let mut series = self.of(metric);
+            for (labels, counts) in carried_over.get(name).into_iter().flatten() {
+                series.to_mut().get_mut(labels).into_iter().for_each(|sum| sum.merge(counts));
+            }
+            family(exposition, name, help, &series, value);
+        }
+    }
+
+    /// Carries over the `expired` counts of the series that it still has, and drops the counts of all others.
+    fn carry_over(&self, expired: &Self, families: &[Family<C>], carried_over: &mut ByFamily<C>) {
+        for &(metric, name, ..) in families {
+            let sums = carried_over.entry(name).or_default();
+            for (labels, counts) in expired.of(metric).into_owned() {
+                sums.entry(labels).or_default().merge(&counts);
+            }
+            let remaining = self.of(metric);
+            sums.retain(|labels, _| remaining.contains_key(labels));
+        }
+    }
 }
+
+/// The series of all of Istio's metrics.
+struct AllSeries {
+    requests: Series<RequestCounts>,
+    grpc: Series<StreamCounts>,
+    attempts: Series<StreamCounts>,
+    connections: Series<TcpCounts>,
+}
+
+/// The counts of expired keys whose series go on.
+///
+/// A series is the sum of several keys: one for each worker, route and instance. If it lost the counts of a replaced
+/// instance, its counter would fall, and Prometheus would read that as a restart.
+#[derive(Default)]
+pub(crate) struct CarriedOver {
+    requests: ByFamily<RequestCounts>,
+    streams: ByFamily<StreamCounts>,
+    connections: ByFamily<TcpCounts>,
+}
+
+/// Counts by the name of their metric family, and by their labels there.
+type ByFamily<C> = BTreeMap<&'static str, BTreeMap<Labels, C>>;
 
 impl Telemetry {
     /// All metrics, in the format of `exposition`.
     pub fn render(&self, mut exposition: Exposition) -> String {
-        let mut requests = Vec::new();
-        let mut streams = Vec::new();
-        let mut connections = Vec::new();
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            shard.count_open();
-            requests.extend(shard.requests.iter().map(|(key, entry)| (*key, entry.counts.clone())));
-            streams.extend(shard.streams.iter().map(|(key, entry)| (*key, entry.counts)));
-            connections.extend(shard.connections.iter().map(|(key, entry)| (*key, entry.counts)));
-        }
-        let requests =
-            requests.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.request_labels(key), counts));
-        let requests = Series::new(requests);
-        for (metric, name, help, value) in REQUEST_FAMILIES {
-            family(&mut exposition, name, help, &requests.of(metric), value);
-        }
-        let labelled = |is_used: fn(&StreamCounts) -> bool| {
-            let used = streams.iter().filter(|(_, counts)| is_used(counts));
-            Series::new(used.map(|(key, counts)| (self.tags_with(key.tags), self.stream_labels(*key), *counts)))
-        };
-        let grpc = labelled(|counts| counts.request_messages + counts.response_messages > 0);
-        for (metric, name, help, value) in GRPC_FAMILIES {
-            family(&mut exposition, name, help, &grpc.of(metric), value);
-        }
-        for (metric, name, help, value) in ATTEMPT_FAMILIES {
-            family(&mut exposition, name, help, &labelled(|_| true).of(metric), value);
-        }
-        let connections = connections.into_iter();
-        let connections =
-            Series::new(connections.map(|(key, counts)| (self.tags_with(key.tags), self.tcp_labels(key), counts)));
-        for (metric, name, help, value) in TCP_FAMILIES {
-            family(&mut exposition, name, help, &connections.of(metric), value);
-        }
+        let carried_over = self.carried_over.lock();
+        let series = self.labelled(self.counts());
+        series.requests.write(&mut exposition, &REQUEST_FAMILIES, &carried_over.requests);
+        series.grpc.write(&mut exposition, &GRPC_FAMILIES, &carried_over.streams);
+        series.attempts.write(&mut exposition, &ATTEMPT_FAMILIES, &carried_over.streams);
+        series.connections.write(&mut exposition, &TCP_FAMILIES, &carried_over.connections);
         self.write_proxy_stats(&mut exposition);
         self.supervisor.write_metrics(&mut exposition);
         exposition.into_text()
+    }
+
+    /// Adds the `expired` counts to those series that one of the `remaining` keys continues.
+    pub(super) fn carry_over(&self, expired: KeyedCounts, remaining: KeyedCounts, sums: &mut CarriedOver) {
+        let expired = self.labelled(expired);
+        let remaining = self.labelled(remaining);
+        remaining.requests.carry_over(&expired.requests, &REQUEST_FAMILIES, &mut sums.requests);
+        remaining.grpc.carry_over(&expired.grpc, &GRPC_FAMILIES, &mut sums.streams);
+        remaining.attempts.carry_over(&expired.attempts, &ATTEMPT_FAMILIES, &mut sums.streams);
+        remaining.connections.carry_over(&expired.connections, &TCP_FAMILIES, &mut sums.connections);
+    }
+
+    /// The counts of all workers.
+    pub(super) fn counts(&self) -> KeyedCounts {
+        let mut counts = KeyedCounts::default();
+        for shard in &self.shards {
+            shard.lock().copy_counts(&mut counts);
+        }
+        counts
+    }
+
+    fn labelled(&self, KeyedCounts { requests, streams, connections }: KeyedCounts) -> AllSeries {
+        let requests =
+            requests.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.request_labels(key), counts));
+        let streams_with = |is_used: fn(&StreamCounts) -> bool| {
+            let used = streams.iter().filter(|(_, counts)| is_used(counts));
+            Series::new(used.map(|(key, counts)| (self.tags_with(key.tags), self.stream_labels(*key), *counts)))
+        };
+        let connections =
+            connections.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.tcp_labels(key), counts));
+        AllSeries {
+            requests: Series::new(requests),
+            grpc: streams_with(|counts| counts.request_messages + counts.response_messages > 0),
+            attempts: streams_with(|_| true),
+            connections: Series::new(connections),
+        }
     }
 }
 

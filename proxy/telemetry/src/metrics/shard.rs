@@ -15,7 +15,9 @@ use foldhash::HashMap;
 use proto::mesh::{Responses, Traffic};
 use slab::Slab;
 
-use super::{RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey};
+use super::{
+    KeyedCounts, RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey,
+};
 use crate::{
     ByteCounters, PeerLabelsId,
     edges::{EdgeKey, Edges},
@@ -89,15 +91,22 @@ impl OpenConnection {
 
 /// Cumulative counts, and what has happened since the last report.
 #[derive(Default)]
-pub(super) struct Entry<C> {
-    pub(super) counts: C,
+struct Entry<C> {
+    counts: C,
     reported: C,
     latencies: BTreeMap<u64, u64>,
     recorded_failures: u8,
     slowest: Duration,
+    /// The sum of its counters at the last expiry. `None` if it is newer than that.
+    total_at_expiry: Option<u64>,
 }
 
 impl<C> Entry<C> {
+    /// Whether the sum of its counters was `total` at the previous call, too. So requests need not record their time.
+    fn is_unchanged(&mut self, total: u64) -> bool {
+        self.total_at_expiry.replace(total) == Some(total)
+    }
+
     fn records_failure(&mut self) -> bool {
         self.recorded_failures = self.recorded_failures.saturating_add(1);
         self.recorded_failures <= RECORDED_FAILURES_MAX
@@ -106,9 +115,9 @@ impl<C> Entry<C> {
 
 /// The counts of one worker.
 pub struct Shard {
-    pub(super) requests: HashMap<RequestKey, Entry<RequestCounts>>,
-    pub(super) streams: HashMap<StreamKey, Entry<StreamCounts>>,
-    pub(super) connections: HashMap<TcpKey, Entry<TcpCounts>>,
+    requests: HashMap<RequestKey, Entry<RequestCounts>>,
+    streams: HashMap<StreamKey, Entry<StreamCounts>>,
+    connections: HashMap<TcpKey, Entry<TcpCounts>>,
     active: Slab<ActiveRequest>,
     open: Slab<OpenConnection>,
     /// The labels of routes, and the paths of gRPC methods.
@@ -221,8 +230,12 @@ impl Shard {
     }
 
     /// Counts a connection, and its `bytes` until it closes.
-    pub fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
+    pub fn tcp_opened(&mut self, mut key: TcpKey, bytes: Arc<ByteCounters>) -> InFlightId {
         tcp(&mut self.connections, key).counts.opened += 1;
+        // The connection must close in the series in which it has opened, even if an expiry makes room for its own.
+        if !self.connections.contains_key(&key) {
+            key = TcpKey { source: PeerLabelsId::UNKNOWN, destination: PeerLabelsId::UNKNOWN, ..key };
+        }
         InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
@@ -245,8 +258,41 @@ impl Shard {
         entry.records_failure()
     }
 
+    /// Adds a copy of all its counts to `all`.
+    pub(super) fn copy_counts(&mut self, all: &mut KeyedCounts) {
+        self.count_open();
+        all.requests.extend(self.requests.iter().map(|(key, entry)| (*key, entry.counts.clone())));
+        all.streams.extend(self.streams.iter().map(|(key, entry)| (*key, entry.counts)));
+        all.connections.extend(self.connections.iter().map(|(key, entry)| (*key, entry.counts)));
+    }
+
+    /// Moves the counts that have not changed since the previous call to `expired`. Counts stay while they have an open
+    /// request or connection, and until a report has had them.
+    pub(super) fn expire(&mut self, expired: &mut KeyedCounts) {
+        self.count_open();
+        let requests = self
+            .requests
+            .extract_if(|_, entry| entry.is_unchanged(entry.counts.duration.count()) && entry.latencies.is_empty());
+        expired.requests.extend(requests.map(|(key, entry)| (key, entry.counts)));
+        let streams = self.streams.extract_if(|_, entry| {
+            let StreamCounts { request_messages, response_messages, retried, active } = entry.counts;
+            let total = request_messages + response_messages + retried;
+            entry.is_unchanged(total) && active == 0 && retried == entry.reported.retried
+        });
+        expired.streams.extend(streams.map(|(key, entry)| (key, entry.counts)));
+        let connections = self.connections.extract_if(|_, entry| {
+            let TcpCounts { opened, closed, .. } = entry.counts;
+            entry.is_unchanged(opened + closed) && opened == closed && entry.counts == entry.reported
+        });
+        expired.connections.extend(connections.map(|(key, entry)| (key, entry.counts)));
+        for (index, table) in self.routes.iter_mut().enumerate() {
+            self.requests.keys().for_each(|key| table.keep(key.routes[index]));
+            table.expire(|_| false);
+        }
+    }
+
     /// Counts the progress of all that is open.
-    pub(super) fn count_open(&mut self) {
+    fn count_open(&mut self) {
         for (_, connection) in &mut self.open {
             connection.count_bytes(&mut tcp(&mut self.connections, connection.key).counts);
         }

@@ -119,7 +119,7 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
     let name = called.map_or(&entry.cluster, |called| called.cluster(&entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     let service =
-        cluster.as_ref().map_or_else(|_| service_of_missing(snapshot, name, called), |cluster| cluster.labels);
+        cluster.as_ref().map_or_else(|_| service_of_missing(snapshot, name, called), |cluster| cluster.labels.id);
     record.routed(&route, name, service);
     Routed { route, cluster_index, cluster, new_session: hash.zip(cookie.flatten()).map(Box::new), session }
 }
@@ -133,7 +133,7 @@ fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destin
         _ => None,
     };
     let service = routed.or_else(|| called.and_then(|called| find(called.host(), called.port)));
-    service.map(|cluster| cluster.labels).unwrap_or_default()
+    service.map(|cluster| cluster.labels.id).unwrap_or_default()
 }
 
 /// Responds to a request that is not forwarded: it has no route, or its route redirects or has a direct response.
