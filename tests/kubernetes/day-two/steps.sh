@@ -201,10 +201,10 @@ NFT
   echo "$(syncer) has taken over after $((SECONDS - start)) s"
   expect_new_route
   expect_new_pods
-  expect MeshKubernetesUnreachable "$MESHSTORE" mesh alerts
+  expect MeshKubernetesWatchesStale "$MESHSTORE" mesh alerts
   expect 'cannot reach the Kubernetes API server' "$MESHSTORE" doctor
   nft delete table ip isolation
-  eventually lacks MeshKubernetesUnreachable "$MESHSTORE" mesh alerts
+  eventually lacks MeshKubernetesWatchesStale "$MESHSTORE" mesh alerts
 }
 
 api_server_restart() {
