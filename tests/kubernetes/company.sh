@@ -13,7 +13,7 @@ install() { # FLAG...
   kubectl create namespace "$SERVERS_NAMESPACE"
   system create secret generic meshstore-backup --from-literal={passphrase=0123456789abcdefghijklmn,AWS_ENDPOINT=http://10.200.0.1:9000} \
     --from-literal=AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin
-  "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml" --set backup.url=s3://backups/mesh --set 'loginGroups=[developers]' "$@"
+  "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict --set backup.url=s3://backups/mesh --set 'loginGroups=[developers]' "$@"
 }
 backups() { find "$WORK/storage/backups/mesh" -maxdepth 1 -name '*.backup' | wc -l; }
 has_backups() { (($(backups) >= $1)); } # COUNT

@@ -37,7 +37,7 @@ service_hosts() { hosts "service/$1" '.spec.clusterIPs[*]'; } # SERVICE
 set -f
 
 step "the servers and pods of both modes get ready"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls permissive -f "$HERE/small-requests.yaml" --set nodeAgent.enabled=true
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls permissive --set nodeAgent.enabled=true
 create_namespace "$NAMESPACE"
 create_pod sidecar node1 'meshstore.io/inject: enabled'
 create_pod node node2 'meshstore.io/dataplane-mode: node'

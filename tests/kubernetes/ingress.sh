@@ -22,7 +22,7 @@ create_certificate() { # SECRET HOST
 }
 
 step "install, and start the backends"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
 create_namespace "$NAMESPACE"
 k run client --image "$TOOLS_IMAGE" --override-type json --overrides '[{"op": "replace", "path": "/spec/containers/0/name", "value": "app"}]'
 for pod in red-1 green-1 blue-{1,2,3}; do k run "$pod" --image "$TOOLS_IMAGE" --labels "app=${pod%-*}"; done

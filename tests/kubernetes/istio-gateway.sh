@@ -27,7 +27,7 @@ step "install with access to two namespaces, of which one is gone when the serve
 for name in "$TENANT" "$DELETED"; do create_namespace "$name"; done
 create_namespace "$EDGE" pod-security.kubernetes.io/enforce=restricted
 create_namespace "$NAMESPACE" istio-injection=enabled
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml" --istio-injection --set "rbac.namespaces=[$EDGE, $DELETED]"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict --istio-injection --set "rbac.namespaces=[$EDGE, $DELETED]"
 kubectl delete namespace "$DELETED"
 system delete pod meshstore-0
 eventually system wait --for condition=Ready pod/meshstore-0

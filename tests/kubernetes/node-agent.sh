@@ -71,7 +71,7 @@ agent_token() { system create token meshstore-node-agent --bound-object-kind Pod
 
 step "install, and start pods outside the mesh"
 kubectl label nodes "$NODE1" "$NODE2" agent=on
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml" -f /dev/stdin <<YAML
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f /dev/stdin <<YAML
 server: {nodeSelector: {kubernetes.io/hostname: $NODE2}}
 nodeAgent: {enabled: true, plaintextTimeout: 60s, nodeSelector: {agent: "on"}}
 YAML

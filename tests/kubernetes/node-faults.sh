@@ -27,7 +27,7 @@ timed() { # TEXT COMMAND...
 
 step "install, and keep the pods of node 1 from reaching DNS and the server"
 kubectl label nodes --all agent=on
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml" -f /dev/stdin <<YAML
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f /dev/stdin <<YAML
 server: {nodeSelector: {kubernetes.io/hostname: node2}}
 nodeAgent: {enabled: true, nodeSelector: {agent: "on"}}
 YAML

@@ -9,7 +9,7 @@ trap '(($? == 0)) || diagnose >&2' EXIT
 rpc() { k exec shop -c app -- grpc-echo call "$1" Name; } # TARGET
 
 step "install, and start two pods"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
 create_namespace "$NAMESPACE" meshstore.io/inject=enabled pod-security.kubernetes.io/enforce=restricted
 for name in echo shop; do
   k apply -f - <<YAML

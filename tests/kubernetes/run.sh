@@ -125,7 +125,7 @@ fi
 mesh_profiles=(-exempt-features Gateway -conformance-profiles "MESH-HTTP,MESH-GRPC")
 if [ "$SUITE" = node-agent ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
-  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml" --set nodeAgent.enabled=true
+  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls strict --set nodeAgent.enabled=true
   conformance run -all-features "${mesh_profiles[@]}" -namespace-labels meshstore.io/dataplane-mode=node
 elif [[ $SUITE == @(dual-stack|ipv6) && ${CONFORMANCE:-} != 0 ]]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
@@ -137,7 +137,7 @@ elif [ "$SUITE" != conformance ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
 else
   status=0
-  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive -f "$HERE/small-requests.yaml"
+  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive
   run_conformance gateway -exempt-features Mesh -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP \
     -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
   on_cluster kubectl delete namespace -l gateway-conformance

@@ -6,7 +6,7 @@ MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-scale
 source "$HERE/lib.sh"
 
 step "install"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
 create_namespace "$NAMESPACE" meshstore.io/inject=enabled
 k run caller --image "$TOOLS_IMAGE"
 k run backend --image "$TOOLS_IMAGE" --labels meshstore.io/inject=disabled

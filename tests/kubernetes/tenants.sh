@@ -33,7 +33,7 @@ grant() { # GROUP KIND SERVICE
 }
 
 step "install, and start the bank, the tenant and their gateway"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
 for name in "$NAMESPACE" "$BANK" "$TENANT"; do create_namespace "$name"; done
 k run client --image "$TOOLS_IMAGE" --override-type json --overrides '[{"op": "replace", "path": "/spec/containers/0/name", "value": "app"}]'
 bank run web --image "$TOOLS_IMAGE" --labels app=web,meshstore.io/inject=enabled

@@ -97,10 +97,10 @@ nodeAgent:
 
 # The defaults of the pods of Gateways. A Gateway's parametersRef overrides them.
 gateway:
-  # The requests cover about 7,500 HTTP requests a second, and 5,000 routes. Source: docs/operations/sizing.md.
-  # By default, an autoscaler aims at 80 % of the CPU request, so it adds a pod for about 6,000 requests a second.
+  # The requests cover about 3,000 HTTP requests a second, and 5,000 routes. Source: docs/operations/sizing.md.
+  # By default, an autoscaler aims at 80 % of the CPU request, so it adds a pod for about 2,400 requests a second.
   resources:
-    requests: {cpu: 250m, memory: 128Mi}
+    requests: {cpu: 100m, memory: 128Mi}
     limits: {cpu: "2", memory: 1Gi}
   nodeSelector: {}
   tolerations: []
