@@ -22,7 +22,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 
 /// How long a leader's work may fail before the leader hands its lock over.
 const GRACE_PERIOD_MIN: Duration = Duration::from_secs(10);
-const GRACE_PERIOD_MAX: Duration = Duration::from_secs(3600);
+const GRACE_PERIOD_MAX: Duration = Duration::from_hours(1);
 
 /// The time in which one candidate of [`Client::run_as_leader`] holds the lock.
 #[derive(Clone, Debug)]

@@ -99,7 +99,7 @@ impl Outcome {
     /// [`ClientError::Rejected`] with the message of the first error.
     pub fn into_result(self) -> Result<Option<Revision>, ClientError> {
         let rejected =
-            |error: Diagnostic| ClientError::Rejected { code: client::Code::FailedPrecondition, text: error.message };
+            |error: Diagnostic| ClientError::Rejected { code: Code::FailedPrecondition, text: error.message };
         self.errors.into_iter().next().map(rejected).map_or(Ok(self.revision), Err)
     }
 }

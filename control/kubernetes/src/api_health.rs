@@ -90,7 +90,7 @@ impl ApiHealth {
         match outcome {
             Ok(()) => *failures = None,
             Err(error) => {
-                Failures::record(&mut failures, format!("It cannot reach the Kubernetes API server: {error}"))
+                Failures::record(&mut failures, format!("It cannot reach the Kubernetes API server: {error}"));
             }
         }
     }

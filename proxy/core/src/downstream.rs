@@ -43,6 +43,13 @@ impl Downstream {
         }
     }
 
+    /// Labels the client by the peer metadata with which its connection has begun, if any.
+    pub(crate) fn label_connection(&mut self, metadata: Option<&[u8]>, telemetry: &Telemetry) {
+        if let Some(labels) = metadata.and_then(|sent| telemetry.labels_from_metadata(self.labels.id, sent)) {
+            self.labels = labels;
+        }
+    }
+
     /// The labels of the client that sent a request with this peer metadata.
     pub(crate) fn labels_of(&self, metadata: Option<&[u8]>, telemetry: &Telemetry) -> PeerLabelsId {
         let Some(metadata) = metadata else { return self.labels.id };

@@ -93,9 +93,8 @@ impl Cluster {
         let pod = std::env::var("POD_NAME").ok()?;
         let config =
             Config::incluster().ok().filter(|_| (0..SERVERS_MAX).any(|ordinal| server_name(ordinal) == pod))?;
-        let url = config.cluster_url.to_string();
         let own_namespace = Some(config.default_namespace.clone());
-        Some(Self { client: config.try_into().ok()?, url, own_namespace })
+        Some(Self { own_namespace, ..Self::new(config).ok()? })
     }
 
     /// The namespace of the servers. `None` if the cluster has no mesh.

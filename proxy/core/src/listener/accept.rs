@@ -251,12 +251,7 @@ impl AcceptLoop {
             destination,
             ..self.downstream((address, local), &io, identity.as_ref(), server_name)
         };
-        let telemetry = &self.shared.telemetry;
-        if let Some(labels) =
-            metadata.as_deref().and_then(|sent| telemetry.labels_from_metadata(downstream.labels.id, sent))
-        {
-            downstream.labels = labels;
-        }
+        downstream.label_connection(metadata.as_deref(), &self.shared.telemetry);
         downstream.multiplexes_http1 = io.http_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let http_drain = self.stop_accepting.child_token();
