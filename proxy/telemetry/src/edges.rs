@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_report_has_the_traffic_since_the_last_one() {
         let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
-        let orders = telemetry.peer_labels(orders());
+        let orders = telemetry.peer_labels(orders()).id;
         let count = |status, grpc_status| {
             let key = RequestKey {
                 direction: Direction::Outbound,
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn connections_are_reported_until_they_close() {
         let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
-        let destination = telemetry.peer_labels(orders());
+        let destination = telemetry.peer_labels(orders()).id;
         let direction = Direction::Outbound;
         let source = PeerLabelsId::UNKNOWN;
         let key = TcpKey {
