@@ -3,8 +3,8 @@
 //! - The elected leader holds a [`Lock`](crate::Lock). It need not be Raft's leader.
 //! - A leader may lose the lock without noticing in time. So each of its writes carries a fencing token: the condition
 //!   that it still holds the lock. The store rejects the writes of a deposed leader.
-//! - A lock proves only that its holder reaches the store. A leader that [reports](Tenure::report) that it cannot do its
-//!   work hands the lock over to the next candidate.
+//! - A lock proves only that its holder reaches the store. A leader that [reports](Tenure::report) that it cannot do
+//!   its work hands the lock over to the next candidate.
 //! - A process that stops calls [`Client::resign_all`], so that its successors do not wait for a TTL.
 
 use crate::{Client, ClientError, Code, Comparison, Get, Op, Txn};

@@ -318,7 +318,7 @@ async fn a_rotation_waits_for_people_but_not_for_the_servers_own_administrator()
     let of_pods = Issuer::new(log.clone(), ca_log.clone(), ca.clone(), limits.clone()).with_admin_of_servers(true);
     let admin = SpiffeId::admin(trust_domain());
     let user = async |name, ttl| {
-        of_pods.create_user(admin.clone(), types::UserRole::Administrator, name, csr(), Some(ttl)).await.unwrap();
+        of_pods.create_user(admin.clone(), UserRole::Administrator, name, csr(), Some(ttl)).await.unwrap();
     };
     // As release 0.4.0 has issued it for a pod, whose volume may be lost.
     of_pods.issue_internal(admin.clone(), vec![], vec![], limits.admin_ttl).await.unwrap();

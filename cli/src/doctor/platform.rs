@@ -10,7 +10,8 @@ use crate::mesh::AdminFlags;
 const CHECK: &str = "kubernetes";
 const IS_SPREAD: &str = "no node or zone holds most of several servers";
 
-/// Empty if the user has named another mesh, or has no usable kubeconfig. In a server's pod, only the spread is checked.
+/// Empty if the user has named another mesh, or has no usable kubeconfig. In a server's pod, only the spread is
+/// checked.
 pub(super) async fn check(admin: &AdminFlags) -> Vec<CheckResult> {
     if !admin.uses_kubeconfig().unwrap_or(false) {
         let Some(cluster) = Cluster::of_server_pod() else { return Vec::new() };

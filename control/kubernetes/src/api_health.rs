@@ -6,14 +6,11 @@
 
 use std::{
     convert::Infallible,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
-use client::Tenure;
+use client::{Client, Tenure};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, api::ListParams};
 use parking_lot::Mutex;
@@ -22,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{LOCK, context::Context, watched::describe};
+use crate::{LOCK, watched::describe};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,9 +112,8 @@ impl ApiHealth {
     }
 }
 
-/// Probes the API server until it is dropped.
-pub(crate) async fn probe(context: Arc<Context>) {
-    let Context { api, api_health: health, store, problem, .. } = &*context;
+/// Probes the API server until it is dropped. `problem` gets the reason while the watches are stale.
+pub(crate) async fn probe(api: &kube::Client, store: &Client, health: &ApiHealth, problem: &Mutex<String>) {
     let namespaces = Api::<Namespace>::all(api.clone());
     let one = ListParams::default().limit(1);
     loop {
@@ -126,8 +122,8 @@ pub(crate) async fn probe(context: Arc<Context>) {
             Err(_) => Err(format!("no response within {PROBE_TIMEOUT:?}")),
         });
         *problem.lock() = health.problem().unwrap_or_default();
-        // A member without the API server gives the lock up to any other candidate, and does not campaign again. So while
-        // several are queued, the one in front reaches the API server.
+        // A member without the API server gives the lock up to any other candidate, and does not campaign again. So
+        // while several are queued, the one in front reaches the API server.
         let has_lost_api = Failures::lasting(&health.probe_failures).is_some();
         let is_isolated = has_lost_api && store.lock_candidates(LOCK).await.is_ok_and(|count| count > 1);
         health.is_isolated.store(is_isolated, Ordering::Relaxed);

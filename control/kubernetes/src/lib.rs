@@ -67,7 +67,10 @@ pub fn start(context: Context, webhooks: TcpListener, tasks: &TaskGroup) {
     let context = Arc::new(context);
     tasks.spawn_fallible("kubernetes-webhooks", webhooks::serve(context.clone(), webhooks, tasks.stop_token().clone()));
     let probed = context.clone();
-    tasks.spawn_restarting("kubernetes-probe", move || api_health::probe(probed.clone()));
+    tasks.spawn_restarting("kubernetes-probe", move || {
+        let context = probed.clone();
+        async move { api_health::probe(&context.api, &context.store, &context.api_health, &context.problem).await }
+    });
     tasks.spawn_restarting("kubernetes", move || lead(context.clone()));
 }
 

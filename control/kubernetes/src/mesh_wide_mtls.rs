@@ -74,7 +74,8 @@ async fn reconcile(context: &Context, fence: &Comparison, service: &Service) -> 
         Step::Loosen => return commit(Change::delete(&own), controller).await,
         Step::Keep => return Ok(()),
     }
-    // The policy of the bootstrap would outlast a later change of the value. It stays if an administrator has edited it.
+    // The policy of the bootstrap would outlast a later change of the value. It stays if an administrator has edited
+    // it.
     let is_unedited = |record: &Record| record.content.as_ref().is_ok_and(|content| *content == of_bootstrap);
     let Some(record) = store.get(&of_bootstrap.id, None).await?.filter(is_unedited) else { return Ok(()) };
     let owner = Author::Administrator(SpiffeId::admin(context.credentials.trust_domain()).to_string());

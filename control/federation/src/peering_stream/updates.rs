@@ -58,7 +58,8 @@ pub(super) async fn watch(task: &PeeringTask<'_>) -> Infallible {
                 refused_since = None;
             }
             if error.reason() == FailureReason::Unreachable {
-                // The heartbeats of any other peer cancel this report, so one peer's outage interrupts no other peering.
+                // The heartbeats of any other peer cancel this report. So one peer's outage interrupts no other
+                // peering.
                 task.tenure.report(false);
                 refused_since = None;
             } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {

@@ -1,5 +1,5 @@
-//! Finds a node or a zone that has a quorum of the servers. The chart only prefers to spread them, because a strict rule
-//! would keep a server from starting in a small cluster.
+//! Finds a node or a zone that has a quorum of the servers. The chart only prefers to spread them, because a strict
+//! rule would keep a server from starting in a small cluster.
 
 use std::collections::BTreeMap;
 
