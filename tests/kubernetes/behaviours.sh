@@ -41,6 +41,7 @@ BEHAVIOURS=(
   "32 dns_source_ports"
   "33 second_address"
   "34 guaranteed_pods"
+  "36 workload_names"
   "11 one_owner"
   "35 unready_node"
   "12 outages"

@@ -29,6 +29,25 @@ guaranteed_pods() {
   expect 'Guaranteed meshstore-proxy' class_of '' ''
 }
 
+# The callee's metrics name a caller after its StatefulSet or its CronJob, and by Istio's canonical labels.
+workload_names() {
+  local labels='{app.kubernetes.io/name: reports, app.kubernetes.io/version: v7}'
+  metrics() { call "$1" http://localhost:15021/stats/prometheus | grep '^istio_requests_total'; } # POD
+  for pod in db-{0,1}; do expect Hostname=web call $pod http://web/; done
+  expect 'source_workload="db"' metrics web
+  check 'source_workload="db"' metrics db-0
+  lacks 'source_workload="db-' metrics web >/dev/null || fail "a pod of the StatefulSet is a workload of its own"
+
+  apply <<<"{apiVersion: batch/v1, kind: CronJob, metadata: {name: report}, spec: {schedule: '0 0 1 1 *', jobTemplate: {spec: {
+    completions: 2, parallelism: 2, completionMode: Indexed, template: {metadata: {labels: $labels},
+      spec: {restartPolicy: Never, containers: [{name: app, image: '$TOOLS_IMAGE', command: [curl, -fsS, 'http://web/']}]}}}}}}"
+  k create job report-by-hand --from cronjob/report
+  wait_for Complete job/report-by-hand
+  check 'source_workload="report"' metrics web
+  check 'source_canonical_service="reports",source_canonical_revision="v7"' metrics web
+  lacks 'source_workload="report-' metrics web >/dev/null || fail "a run of the CronJob is a workload of its own"
+}
+
 # Under STRICT and a deny-all policy, HTTP, HTTPS, TCP and gRPC probes pass, and fail when the application is down.
 probes() {
   apply_certificate probed probed
