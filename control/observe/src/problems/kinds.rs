@@ -56,6 +56,9 @@ kinds! {
     NO_QUORUM: "MeshNoQuorum", Critical, Some(15), 10,
         "No member that responds has a leader.",
         "Start the other members, and check that they reach each other on port 2380. Proxies keep their configuration meanwhile.";
+    KUBERNETES_STALE: "MeshKubernetesWatchesStale", Critical, Some(30), 10,
+        "For 15 seconds, a member has not reached the Kubernetes API server, or has not been able to watch a kind.",
+        "Check the API server, the servers' RBAC, and the network policies of that pod. The mesh misses changes unless another member syncs.";
     GATEWAY_WITHOUT_PROXY: "MeshGatewayWithoutProxy", Critical, Some(30), 10,
         "No connected proxy serves a Gateway.",
         "Start a gateway proxy with the labels that the Gateway selects, or delete the Gateway.";
@@ -80,9 +83,6 @@ kinds! {
     MEMBER_DOWN: "MeshMemberDown", Critical, Some(30), 10,
         "A member of the Raft group does not respond, or has no leader.",
         "Start it, and check its ports 2380 and 15012. If it is lost, run 'meshstore cluster replace' with its name.";
-    KUBERNETES_STALE: "MeshKubernetesWatchesStale", Critical, Some(30), 10,
-        "For 15 seconds, a member has not reached the Kubernetes API server, or has not been able to watch a kind.",
-        "Check the API server, the servers' RBAC, and the network policies of that pod. The mesh misses changes unless another member syncs.";
     STORE_ALARM: "MeshStoreAlarm", Critical, Some(0), 10,
         "The store has the alarm NOSPACE or CORRUPT.",
         "'meshstore cluster members' shows each member, and docs/operations/storage.md says how to recover.";

@@ -39,6 +39,12 @@ groups:
   rules:
   - record: problem:meshstore_problem:max
     expr: max by (problem, cluster, namespace, service, peer, gateway, host, member, alarm, secret, backend, objective, version, revision, rule, resource) (meshstore_problem)
+  - alert: MeshKubernetesWatchesStale
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshKubernetesWatchesStale"}) == 1
+    for: 30s
+    keep_firing_for: 10s
+    labels: {severity: critical}
+    annotations: {summary: "For 15 seconds, a member has not reached the Kubernetes API server, or has not been able to watch a kind.", description: "Check the API server, the servers' RBAC, and the network policies of that pod. The mesh misses changes unless another member syncs."}
   - alert: MeshGatewayWithoutProxy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshGatewayWithoutProxy"}) == 1
     for: 30s
@@ -87,12 +93,6 @@ groups:
     keep_firing_for: 10s
     labels: {severity: critical}
     annotations: {summary: "A member of the Raft group does not respond, or has no leader.", description: "Start it, and check its ports 2380 and 15012. If it is lost, run 'meshstore cluster replace' with its name."}
-  - alert: MeshKubernetesWatchesStale
-    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshKubernetesWatchesStale"}) == 1
-    for: 30s
-    keep_firing_for: 10s
-    labels: {severity: critical}
-    annotations: {summary: "For 15 seconds, a member has not reached the Kubernetes API server, or has not been able to watch a kind.", description: "Check the API server, the servers' RBAC, and the network policies of that pod. The mesh misses changes unless another member syncs."}
   - alert: MeshStoreAlarm
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshStoreAlarm"}) == 1
     for: 0s
