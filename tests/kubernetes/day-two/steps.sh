@@ -30,7 +30,8 @@ crash() { # POD COMMAND-LINE-REGEX
   local node pids before
   node=$(system get pod "$1" -o jsonpath='{.spec.nodeName}')
   before=$(restarts "$1")
-  mapfile -t pids < <(on_node "$node" ps -o pid,args | awk -v wanted="$2" '$0 ~ wanted { print $1 }')
+  # The list also has this awk, whose arguments match.
+  mapfile -t pids < <(on_node "$node" ps -o pid,args | awk -v wanted="$2" '$0 ~ wanted && $2 != "awk" { print $1 }')
   ((${#pids[@]})) || fail "$node has no process '$2'"
   on_node "$node" kill -KILL "${pids[@]}"
   eventually has_restarted "$1" "$before"

@@ -46,7 +46,9 @@ start_traffic() {
     sidecar-to-node-tcp="redis://redis.$BASE-node:6379"
   within node start_caller client node-to-sidecar-http="http://web.$BASE-sidecar:8080" node-to-sidecar-grpc="grpc://web.$BASE-sidecar:7070" \
     node-to-sidecar-tcp="redis://redis.$BASE-sidecar:6379" node-to-node-http=http://web:8080
-  within sidecar start_caller intruder denied-to-sidecar=denied://web:8080 denied-to-node="denied://web.$BASE-node:8080"
+  # Each of these calls opens a connection. They use addresses, because an outage of the API server can make CoreDNS unready.
+  within sidecar start_caller intruder denied-to-sidecar="denied://$(within sidecar field service/web .spec.clusterIP):8080" \
+    denied-to-node="denied://$(within node field service/web .spec.clusterIP):8080"
   start_caller client gateway-to-sidecar-http="http://$GATEWAY:80#sidecar.test" gateway-to-node-http="http://$GATEWAY:80#node.test" \
     gateway-to-node-grpc="grpc://$GATEWAY:80#grpc.node.test" \
     plaintext-to-sidecar="plaintext://all.$BASE-sidecar:8080" plaintext-to-node="plaintext://all.$BASE-node:8080"
