@@ -31,9 +31,9 @@ guaranteed_pods() {
 
 # The callee's metrics name a caller after its StatefulSet or its CronJob, and by Istio's canonical labels.
 workload_names() {
-  local labels='{app.kubernetes.io/name: reports, app.kubernetes.io/version: v7}'
+  local pod labels='{app.kubernetes.io/name: reports, app.kubernetes.io/version: v7}'
   metrics() { call "$1" http://localhost:15021/stats/prometheus | grep '^istio_requests_total'; } # POD
-  for pod in db-{0,1}; do expect Hostname=web call $pod http://web/; done
+  for pod in db-{0,1}; do expect Hostname=web call "$pod" http://web/; done
   expect 'source_workload="db"' metrics web
   check 'source_workload="db"' metrics db-0
   lacks 'source_workload="db-' metrics web >/dev/null || fail "a pod of the StatefulSet is a workload of its own"
