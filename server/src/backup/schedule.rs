@@ -12,10 +12,10 @@ use std::{
 
 use anyhow::Context;
 use ca::Issuer;
-use client::{Client, Get, membership::IssuingCa};
+use client::{Client, Get, Put, membership::IssuingCa};
 use member::{wire_ca, workload_ca_keys};
 use tokio::{sync::watch, task::spawn_blocking};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{Bucket, BucketUrl, Header, new_name, older_than, parse_name, read_passphrase, save};
 use crate::job::Job;
@@ -28,6 +28,9 @@ const LOG_N: u8 = 15;
 const PASSPHRASE_BYTES_MIN: usize = 20;
 /// The newest backups stay at any age. So the first backup after a long outage does not delete all earlier ones.
 const KEPT_MIN: usize = 3;
+/// The key with the time from which the next backup is awaited, in seconds of Unix time. A failing job moves from
+/// member to member, and none of them may be able to list the bucket.
+const NEWEST_KEY: &str = "/mesh/jobs/newest-backup";
 
 /// The flags of scheduled backups.
 #[derive(Clone, Debug)]
@@ -87,9 +90,14 @@ impl Backups {
     }
 
     async fn take(&mut self) -> anyhow::Result<()> {
-        let Schedule { url, passphrase_file, .. } = &self.schedule;
+        let Schedule { url, passphrase_file, .. } = &self.schedule.clone();
         let started = SystemTime::now();
-        self.newest.get_or_insert(started);
+        if self.newest.is_none() {
+            match self.stored_newest().await? {
+                Some(stored) => self.newest = Some(stored),
+                None => self.store_newest(started).await,
+            }
+        }
         let bucket = Bucket::open(url)?;
         let trust_domain = self.issuer.trust_domain()?;
         let name = new_name(&trust_domain, &self.ca_keys().await?);
@@ -110,10 +118,25 @@ impl Backups {
         bucket.upload(&name, file).await?;
         info!(url = %format_args!("{url}/{name}"), "saved a backup");
         self.trust_bundle = later_changes;
-        self.newest = Some(started);
+        self.store_newest(started).await;
         self.last = Some((started, name));
         self.needs_pruning = true;
         Ok(())
+    }
+
+    async fn stored_newest(&self) -> anyhow::Result<Option<SystemTime>> {
+        let stored = self.store.get(Get::key(NEWEST_KEY)).await?.kvs.pop();
+        let seconds = stored.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok());
+        Ok(seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))))
+    }
+
+    /// A failed write is only logged, because a store that is full needs its backups, too.
+    async fn store_newest(&mut self, time: SystemTime) {
+        self.newest = Some(time);
+        let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        if let Err(error) = self.store.put(Put::new(NEWEST_KEY, seconds.to_string())).await {
+            warn!(%error, "cannot store the time of the newest backup");
+        }
     }
 
     async fn ca_keys(&self) -> anyhow::Result<IssuingCa> {
