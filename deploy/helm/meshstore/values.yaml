@@ -78,7 +78,8 @@ sidecar:
     limits: {cpu: "1", memory: 512Mi}
   # Both the requests and the limits of the sidecar in a Guaranteed pod, which so keeps its class.
   # With the static CPU manager, a whole number of CPUs would take exclusive cores.
-  guaranteedResources: {cpu: 500m, memory: 128Mi}
+  # A proxy sizes its budget of connections by its memory limit, so that is the same as in other pods.
+  guaranteedResources: {cpu: 500m, memory: 512Mi}
 
 # A privileged agent on each node. With it, an injected pod needs no privilege, and the pods with the label
 # meshstore.io/dataplane-mode=node get a proxy without a sidecar. Such a proxy has the limits of a sidecar.
