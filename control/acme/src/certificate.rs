@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -70,7 +71,7 @@ impl Leader<'_> {
             Some(owner) => Err(OrderError::ForeignSecret(request.secret.clone(), owner)),
             None => self.issue_for_valid_hosts(request, served.as_ref(), &pending, account_lock).await,
         };
-        self.tenure.report(!outcome.as_ref().is_err_and(OrderError::is_unreachable));
+        self.is_cut_off.store(outcome.as_ref().is_err_and(OrderError::is_unreachable), Ordering::Relaxed);
         let state = outcome.unwrap_or_else(|error| {
             let error = error.excerpt();
             warn!(secret = %request.secret, %error, retry_at = %pending.next_order, "cannot get an ACME certificate");

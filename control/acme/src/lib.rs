@@ -21,7 +21,10 @@ mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -86,7 +89,8 @@ async fn run(config: Arc<Config>) {
         }
     };
     let rate_limiter = &Mutex::new(RateLimiter::new(RATE_LIMIT_ORDERS, RATE_LIMIT_PERIOD, RATE_LIMIT_BUCKETS_MAX));
-    let work = |tenure| async move { Leader { config, tenure, rate_limiter }.run().await };
+    let work =
+        |tenure| async move { Leader { config, tenure, is_cut_off: AtomicBool::new(false), rate_limiter }.run().await };
     config.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
@@ -113,6 +117,8 @@ impl Config {
 struct Leader<'a> {
     config: &'a Config,
     tenure: Tenure,
+    /// Whether the last order has not reached its ACME server.
+    is_cut_off: AtomicBool,
     /// The orders that each namespace has left.
     rate_limiter: &'a Mutex<RateLimiter<String>>,
 }
@@ -138,6 +144,8 @@ impl Leader<'_> {
                     jobs.push(self.run_job(secret, job));
                 }
             }
+            // A handover cancels the running orders, which may be those of other namespaces and issuers.
+            self.tenure.report(!running.is_empty() || !self.is_cut_off.load(Ordering::Relaxed));
             let next_poll = Instant::now() + INTERVAL;
             while let Ok(Some(finished)) = timeout_at(next_poll, jobs.next()).await {
                 running.remove(&finished?);
