@@ -6,7 +6,10 @@
 
 use std::{
     convert::Infallible,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -18,49 +21,53 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
+use tokio_util::task::TaskTracker;
 
-use crate::{LOCK, watched::describe};
+use crate::{LOCK, api_call::describe};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Failures that continue for this long make the watches stale. It is longer than the backoff of a watch.
-const STALE_AFTER: Duration = Duration::from_secs(15);
+pub(crate) const STALE_AFTER: Duration = Duration::from_secs(15);
 
 /// What one member knows about its path to the API server.
 #[derive(Debug, Default)]
 pub struct ApiHealth {
     /// Whether the last probe has succeeded. False before the first.
     is_reachable: watch::Sender<bool>,
-    probe_failures: Mutex<Option<Failures>>,
-    watch_failures: Mutex<Option<Failures>>,
+    /// Why watches are stale. Each [`Failures`] owns its entry, so an entry ends with the request that has failed.
+    reasons: Mutex<Vec<Weak<str>>>,
+    /// Has a token while this member syncs.
+    tenures: TaskTracker,
     is_isolated: AtomicBool,
 }
 
-/// Failures that follow each other closely.
-#[derive(Debug)]
-struct Failures {
-    first: Instant,
-    last: Instant,
-    /// What the last one means, as a sentence about the member.
-    message: String,
+/// The consecutive failures of one request that is repeated, such as the watch of a kind.
+#[derive(Debug, Default)]
+pub(crate) struct Failures {
+    since: Option<Instant>,
+    /// The entry of [`ApiHealth`], once the failures have continued for [`STALE_AFTER`].
+    reason: Option<Arc<str>>,
 }
 
 impl Failures {
-    /// Adds a failure to those that are still going on.
-    fn record(earlier: &mut Option<Self>, message: String) {
-        let now = Instant::now();
-        let first = earlier.take().filter(Self::is_ongoing).map_or(now, |earlier| earlier.first);
-        *earlier = Some(Self { first, last: now, message });
+    /// Adds a failure, which began at `since`. `reason`: a sentence about the member.
+    pub(crate) fn record(&mut self, health: &ApiHealth, since: Instant, reason: &str) {
+        if self.since.get_or_insert(since).elapsed() >= STALE_AFTER {
+            let entry = Arc::downgrade(self.reason.insert(reason.into()));
+            let mut reasons = health.reasons.lock();
+            reasons.retain(|reason| reason.strong_count() > 0);
+            reasons.push(entry);
+        }
     }
 
-    fn is_ongoing(&self) -> bool {
-        self.last.elapsed() < STALE_AFTER
+    /// Records that the request has succeeded.
+    pub(crate) fn end(&mut self) {
+        *self = Self::default();
     }
 
-    /// The message, if they have continued for long enough to make the watches stale.
-    fn lasting(failures: &Mutex<Option<Self>>) -> Option<String> {
-        let is_lasting = |failures: &&Self| failures.is_ongoing() && failures.last - failures.first >= STALE_AFTER;
-        failures.lock().as_ref().filter(is_lasting).map(|failures| failures.message.clone())
+    pub(crate) fn are_ongoing(&self) -> bool {
+        self.since.is_some()
     }
 }
 
@@ -71,25 +78,9 @@ impl ApiHealth {
         self.is_isolated.load(Ordering::Relaxed)
     }
 
-    /// Why the watches are stale. `None` if they are not.
-    fn problem(&self) -> Option<String> {
-        Failures::lasting(&self.probe_failures).or_else(|| Failures::lasting(&self.watch_failures))
-    }
-
-    /// Records that a list or a watch has failed. `resource`: its plural name.
-    pub(crate) fn watch_failed(&self, resource: &str, error: &str) {
-        Failures::record(&mut self.watch_failures.lock(), format!("It cannot watch {resource}: {error}"));
-    }
-
-    fn probed(&self, outcome: Result<(), String>) {
-        self.is_reachable.send_replace(outcome.is_ok());
-        let mut failures = self.probe_failures.lock();
-        match outcome {
-            Ok(()) => *failures = None,
-            Err(error) => {
-                Failures::record(&mut failures, format!("It cannot reach the Kubernetes API server: {error}"));
-            }
-        }
+    /// Why a watch is stale. `None` if none is.
+    pub(crate) fn problem(&self) -> Option<Arc<str>> {
+        self.reasons.lock().iter().filter_map(Weak::upgrade).min()
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
@@ -102,8 +93,9 @@ impl ApiHealth {
         let _open = self.is_reachable.subscribe().wait_for(|is_reachable| *is_reachable).await.is_ok();
     }
 
-    /// Reports the outcome of each probe to `tenure`.
+    /// Reports the outcome of each probe to `tenure`. It runs for as long as this member syncs.
     pub(crate) async fn report_to(&self, tenure: &Tenure) -> Infallible {
+        let _syncing = self.tenures.token();
         let mut probes = self.is_reachable.subscribe();
         loop {
             tenure.report(*probes.borrow_and_update());
@@ -116,47 +108,27 @@ impl ApiHealth {
 pub(crate) async fn probe(api: &kube::Client, store: &Client, health: &ApiHealth, problem: &Mutex<String>) {
     let namespaces = Api::<Namespace>::all(api.clone());
     let one = ListParams::default().limit(1);
+    let mut failures = Failures::default();
     loop {
-        health.probed(match timeout(PROBE_TIMEOUT, namespaces.list_metadata(&one)).await {
-            Ok(listed) => listed.map(drop).map_err(|error| describe(&error)),
-            Err(_) => Err(format!("no response within {PROBE_TIMEOUT:?}")),
-        });
-        *problem.lock() = health.problem().unwrap_or_default();
+        let error = match timeout(PROBE_TIMEOUT, namespaces.list_metadata(&one)).await {
+            Ok(listed) => listed.err().map(|error| describe(&error)),
+            Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
+        };
+        health.is_reachable.send_replace(error.is_none());
+        match error {
+            Some(error) => {
+                failures.record(health, Instant::now(), &format!("It cannot reach the Kubernetes API server: {error}"));
+            }
+            None => failures.end(),
+        }
+        // Without the API server all watches fail, so the reason of the probe explains theirs.
+        let reason = failures.reason.clone().or_else(|| health.problem());
+        reason.as_deref().unwrap_or_default().clone_into(&mut problem.lock());
         // A member without the API server gives the lock up to any other candidate, and does not campaign again. So
-        // while several are queued, the one in front reaches the API server.
-        let has_lost_api = Failures::lasting(&health.probe_failures).is_some();
-        let is_isolated = has_lost_api && store.lock_candidates(LOCK).await.is_ok_and(|count| count > 1);
+        // unless this member still has the lock, a candidate is a member that reaches the API server.
+        let has_given_up = failures.reason.is_some() && health.tenures.is_empty();
+        let is_isolated = has_given_up && store.lock_candidates(LOCK).await.is_ok_and(|count| count > 0);
         health.is_isolated.store(is_isolated, Ordering::Relaxed);
         sleep(PROBE_INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn only_failures_that_continue_make_the_watches_stale() {
-        let health = ApiHealth::default();
-        let fail_watches = async |count, pause_seconds| {
-            for _ in 0..count {
-                sleep(Duration::from_secs(pause_seconds)).await;
-                health.watch_failed("pods", "forbidden");
-            }
-            health.problem()
-        };
-        assert_eq!(fail_watches(5, 20).await, None, "each of these watches has recovered");
-        assert_eq!(fail_watches(2, 10).await.unwrap(), "It cannot watch pods: forbidden");
-        sleep(STALE_AFTER).await;
-        assert_eq!(health.problem(), None);
-
-        for _ in 0..4 {
-            assert_eq!(health.problem(), None);
-            sleep(Duration::from_secs(7)).await;
-            health.probed(Err("no response".to_owned()));
-        }
-        assert_eq!(health.problem().unwrap(), "It cannot reach the Kubernetes API server: no response");
-        health.probed(Ok(()));
-        assert_eq!((health.problem(), health.is_reachable()), (None, true));
     }
 }

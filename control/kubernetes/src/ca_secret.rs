@@ -19,8 +19,8 @@ use kube::{
 use serde_json::{Value, json};
 
 use crate::{
+    api_call::{WriteError, call},
     names::{CA_SECRET, FIELD_MANAGER, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY, server_name},
-    watched::{WriteError, call},
 };
 
 const EPOCH_ANNOTATION: &str = "meshstore.io/epoch";

@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use crate::{
+    api_call::{WriteError, call},
     json::text,
-    watched::{WriteError, call},
 };
 
 const GROUP: &str = "cert-manager.io";

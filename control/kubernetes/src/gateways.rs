@@ -44,11 +44,12 @@ use self::{
     manifests::Manifests,
 };
 use crate::{
+    api_call::{RETRY_DELAY, WriteError, apply, call},
+    api_watch::watch,
     context::{Context, DeployFailures},
     namespace_scope::{NamespaceScope, OutOfScope},
     proxy_resources::container_bounds,
     rebuild,
-    watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
 /// Where the gateways of Ingress classes run by default. No proxy gets a certificate in `meshstore-system`.
@@ -85,7 +86,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
     let (services, watch_services) = watch_managed::<Service>(context, &changed);
     let (autoscalers, watch_autoscalers) = watch_managed::<HorizontalPodAutoscaler>(context, &changed);
     let (budgets, watch_budgets) = watch_managed::<PodDisruptionBudget>(context, &changed);
-    let (limit_ranges, watch_limit_ranges) = watch::<LimitRange>(&context.api, watcher::Config::default(), &changed);
+    let (limit_ranges, watch_limit_ranges) = watch::<LimitRange>(context, watcher::Config::default(), &changed);
     let deploy = async {
         rebuild::finished(&context.store).await;
         let _synced = limit_ranges.wait_until_ready().await;

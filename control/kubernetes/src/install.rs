@@ -39,10 +39,10 @@ pub use self::{
     values::Values,
 };
 use crate::{
+    api_call::call,
     json::text,
     names::{CA_SECRET, PROXY_GATE, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
     settings::ProxyValues,
-    watched::call,
 };
 
 /// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an

@@ -12,7 +12,9 @@
 //! - An idle cluster causes no write, in either direction.
 
 mod annotations;
+mod api_call;
 mod api_health;
+mod api_watch;
 mod ca_secret;
 pub mod cert_manager;
 mod context;
@@ -37,7 +39,6 @@ mod syncer;
 mod token_review;
 mod trust_bundle;
 mod unsupported;
-mod watched;
 mod webhooks;
 
 use std::{net::TcpListener, sync::Arc, time::Duration};

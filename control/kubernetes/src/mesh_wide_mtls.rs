@@ -19,9 +19,10 @@ use tracing::warn;
 use types::SpiffeId;
 
 use crate::{
+    api_call::RETRY_DELAY,
+    api_watch::{Watch, cache},
     context::Context,
     names::SERVER,
-    watched::{RETRY_DELAY, watch_api},
 };
 
 /// The annotation of the servers' Service with the value.
@@ -43,7 +44,7 @@ pub(crate) async fn run(context: &Context, fence: &Comparison) -> Infallible {
     let changed = Notify::new();
     let api = Api::<Service>::namespaced(context.api.clone(), &context.settings.namespace);
     let by_name = watcher::Config::default().fields(&format!("metadata.name={SERVER}"));
-    let (services, watch_services) = watch_api(api, by_name, &changed);
+    let (services, watch_services) = cache(Watch::of_member(context, api, by_name), &changed);
     let follow = async {
         loop {
             if let Some(service) = services.state().pop()

@@ -26,11 +26,12 @@ use tokio::sync::{Notify, watch::Sender};
 
 pub use self::pod::{Condition, Mode, NodePod, ProxySpec};
 pub(crate) use self::pod::{has_container, is_eligible, is_in_mesh};
-pub use crate::watched::WriteError;
+pub use crate::api_call::WriteError;
 use crate::{
+    api_call::{call, truncated},
+    api_watch::{Watch, cache},
     names::NODE_AGENT,
     settings::Settings,
-    watched::{call, truncated, watch},
 };
 
 /// The annotation of a pod in the mesh by which Prometheus finds its proxy. Prometheus does not see conditions.
@@ -51,8 +52,9 @@ impl NodeApi {
     pub async fn watch(&self, updates: Sender<Vec<NodePod>>) -> Infallible {
         let changed = Notify::new();
         let on_node = watcher::Config::default().fields(&format!("spec.nodeName={}", self.node));
-        let (pods, watch_pods) = watch::<Pod>(&self.api, on_node, &changed);
-        let (namespaces, watch_namespaces) = watch::<Namespace>(&self.api, watcher::Config::default(), &changed);
+        let (pods, watch_pods) = cache(Watch::of_agent(Api::<Pod>::all(self.api.clone()), on_node), &changed);
+        let (namespaces, watch_namespaces) =
+            cache(Watch::of_agent(Api::<Namespace>::all(self.api.clone()), watcher::Config::default()), &changed);
         let convert = |pod: Arc<Pod>| {
             let namespace = namespaces.get(&ObjectRef::new(pod.metadata.namespace.as_deref()?));
             NodePod::new(&json!(*pod), &json!(namespace.as_ref().map(|known| &known.metadata)), &self.settings)

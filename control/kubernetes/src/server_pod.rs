@@ -26,9 +26,9 @@ use tokio::{
 use types::SYSTEM_NAMESPACE;
 
 use crate::{
+    api_call::{call, describe},
     login::LoginClient,
     names::{CONTROL_PLANE_PORT, SERVER},
-    watched::{call, describe},
 };
 
 /// Selects the pods of the servers.

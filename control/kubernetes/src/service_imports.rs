@@ -32,9 +32,10 @@ use tracing::warn;
 use types::{names::clusterset_host, virtual_ip};
 
 use crate::{
+    api_call::{RETRY_DELAY, WriteError, apply, call},
+    api_watch::watch,
     context::Context,
     rebuild,
-    watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
 /// The minimum interval between two reconciliations. Each change of a pod starts one.
@@ -79,7 +80,7 @@ pub(crate) async fn run(context: &Context) -> Infallible {
     // The CRD comes with the gateway. The sender is dropped only when the server stops.
     let _stopping = configuration.wait_for(|now| now.as_deref().and_then(owner).is_some()).await.is_err();
     let changed = Notify::new();
-    let (existing, watch_imports) = watch::<ServiceImport>(&context.api, watcher::Config::default(), &changed);
+    let (existing, watch_imports) = watch::<ServiceImport>(context, watcher::Config::default(), &changed);
     let write = async {
         let _synced = existing.wait_until_ready().await;
         loop {

@@ -17,10 +17,10 @@ use tracing::warn;
 use types::{Namespace, ServiceAccount, pod::TOKEN_AUDIENCE};
 
 use crate::{
+    api_call::call,
     json::text,
     names::{NODE_AGENT, SERVER},
     node::is_eligible,
-    watched::call,
 };
 
 /// Maximum number of concurrent reviews, so that unauthenticated callers cannot flood the API server. More wait.

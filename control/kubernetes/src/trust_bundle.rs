@@ -25,19 +25,20 @@ use tokio::{sync::Notify, time::sleep};
 use tracing::warn;
 
 use crate::{
+    api_call::{RETRY_DELAY, WriteError, apply, call},
+    api_watch::watch,
     context::Context,
     names::{SERVER, TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
-    watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
 pub(crate) async fn run(context: &Context) -> Infallible {
     let api = &context.api;
     let changed = Notify::new();
     let named = |name: &str| watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let (namespaces, watch_namespaces) = watch::<Namespace>(api, watcher::Config::default(), &changed);
-    let (config_maps, watch_config_maps) = watch::<ConfigMap>(api, named(TRUST_BUNDLE_CONFIG_MAP), &changed);
-    let (mutating, watch_mutating) = watch::<MutatingWebhookConfiguration>(api, named(SERVER), &changed);
-    let (validating, watch_validating) = watch::<ValidatingWebhookConfiguration>(api, named(SERVER), &changed);
+    let (namespaces, watch_namespaces) = watch::<Namespace>(context, watcher::Config::default(), &changed);
+    let (config_maps, watch_config_maps) = watch::<ConfigMap>(context, named(TRUST_BUNDLE_CONFIG_MAP), &changed);
+    let (mutating, watch_mutating) = watch::<MutatingWebhookConfiguration>(context, named(SERVER), &changed);
+    let (validating, watch_validating) = watch::<ValidatingWebhookConfiguration>(context, named(SERVER), &changed);
     let publish = async {
         let mut rotations = context.credentials.rotations();
         let _synced = config_maps.wait_until_ready().await;

@@ -38,12 +38,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 use crate::{
+    api_watch::watch,
     context::Context,
     json::text,
     login::LoginServer,
     names::{GATE_PATH, INJECT_PATH, VALIDATE_PATH, WARN_PATH},
     proxy_resources::container_bounds,
-    watched::watch,
 };
 
 /// A review has the old and the new object, and the API server accepts 3 MiB for one.
@@ -61,8 +61,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves until `stop`, with the member's current certificate.
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
     let changed = Notify::new();
-    let (namespaces, watch_namespaces) = watch(&context.api, watcher::Config::default(), &changed);
-    let (limit_ranges, watch_limit_ranges) = watch(&context.api, watcher::Config::default(), &changed);
+    let (namespaces, watch_namespaces) = watch(&context, watcher::Config::default(), &changed);
+    let (limit_ranges, watch_limit_ranges) = watch(&context, watcher::Config::default(), &changed);
     let tls =
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };

@@ -186,14 +186,14 @@ table ip silence {
 NFT
   apply < <(responding second-version)
   check first-version call client http://web/
-  TIMEOUT=300 expect second-version call client http://web/
+  TIMEOUT=60 expect second-version call client http://web/
   lacks "packets 0 " nft list table ip silence >/dev/null || fail "no watch was silenced"
 }
 
 # An idle cluster causes no write, in either direction. Another controller's entry in a route's status stays.
 no_needless_write() {
   local seconds=15 revision writes
-  ! is_long || seconds=130 # Each watch times out twice in that time.
+  ! is_long || seconds=130 # Each watch times out several times in that time.
   store_revision() { kubectl get --raw /api/v1/namespaces/meshstore-system/pods/meshstore-0:2381/proxy/metrics | grep ^etcd_debugging_mvcc_current_revision; }
   # Unlike a resourceVersion, these counters also show a write that changes nothing.
   api_writes() {

@@ -20,7 +20,11 @@ use tokio::{
 };
 use types::pod::MANAGED_LABEL;
 
-use crate::{context::Context, namespace_scope::NamespaceScope, watched::watch_api};
+use crate::{
+    api_watch::{Watch, cache},
+    context::Context,
+    namespace_scope::NamespaceScope,
+};
 
 /// The objects of one kind, by the namespace of their watch. The key `None` stands for the whole cluster.
 pub(super) struct ScopedCache<K: Resource<DynamicType = ()> + 'static>(BTreeMap<Option<String>, Store<K>>);
@@ -38,7 +42,8 @@ where
             Some(namespace) => Api::namespaced(context.api.clone(), namespace),
             None => Api::all(context.api.clone()),
         };
-        let (store, watch) = watch_api(api, watcher::Config::default().labels(MANAGED_LABEL), changed);
+        let selector = watcher::Config::default().labels(MANAGED_LABEL);
+        let (store, watch) = cache(Watch::of_member(context, api, selector), changed);
         stores.insert(namespace, store);
         watches.push(watch);
     }

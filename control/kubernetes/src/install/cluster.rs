@@ -10,10 +10,10 @@ use kube::{
 use serde_json::{Value, json};
 
 use crate::{
+    api_call::{WriteError, call},
     json::text,
     names::{FIELD_MANAGER, SERVERS_MAX, server_name},
     server_pod::installed_namespace,
-    watched::{WriteError, call},
 };
 
 const PAGE_SIZE: u32 = 500;

@@ -9,7 +9,7 @@ use super::{
     chart,
     cluster::{Cluster, InstallError, failed, object_ref, reference},
 };
-use crate::{json::text, watched::call};
+use crate::{api_call::call, json::text};
 
 /// The effect of load balancing in the `connect` system call, which runs before the pod's nftables rules.
 const BYPASS: &str = "replaces the IP of a Service before the proxy sees it, so the routes of the Service are skipped";

@@ -15,7 +15,7 @@ use types::{
 };
 
 use super::cluster::{Cluster, InstallError, failed};
-use crate::{json::text, node::has_container, server_pod::installed_namespace, watched::call};
+use crate::{api_call::call, json::text, node::has_container, server_pod::installed_namespace};
 
 const AGENTS: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=node-agent";
 

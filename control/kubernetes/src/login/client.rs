@@ -19,8 +19,8 @@ use kube::{
 
 use super::{CERTIFICATE_PATH, SERIAL_HEADER, SIGNER, TUNNEL_PATH, TUNNEL_PROTOCOL, rbac};
 use crate::{
+    api_call::{WriteError, call},
     names::{SERVER, TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY, server_name},
-    watched::{WriteError, call},
 };
 
 /// Reaches the servers in one namespace through the API server's service proxy.

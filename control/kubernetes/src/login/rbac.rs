@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, api::PostParams};
 
-use crate::watched::{WriteError, call};
+use crate::api_call::{WriteError, call};
 
 /// Sets these users apart in the history.
 const NAME_PREFIX: &str = "k8s:";

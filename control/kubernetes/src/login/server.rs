@@ -14,8 +14,8 @@ use tonic::body::Body;
 
 use super::{CERTIFICATE_PATH, SERIAL_HEADER, SIGNER, TUNNEL_PATH, TUNNEL_PROTOCOL, rbac};
 use crate::{
+    api_call::{WriteError, call},
     context::Context,
-    watched::{WriteError, call},
 };
 
 /// Concurrent logins, so that callers cannot flood the API server. More wait.

@@ -13,7 +13,7 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::{kinds::api_resource, object::ObjectKey, state::Entry};
-use crate::{names::FIELD_MANAGER, watched::truncated};
+use crate::{api_call::truncated, names::FIELD_MANAGER};
 
 const ADOPTED: &str = "the mesh had a resource of this name, which this object has replaced and now owns";
 

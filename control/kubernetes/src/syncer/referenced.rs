@@ -21,9 +21,13 @@ use super::{
     kinds::Source,
     object::{Object, ObjectKey},
     state::Update,
-    watch::{REQUEST_TIMEOUT, RETRY, Versions, send, versions},
+    watch::{Versions, send, versions},
 };
-use crate::{context::Context, namespace_scope::NamespaceScope};
+use crate::{
+    api_watch::{REQUEST_TIMEOUT, RETRY},
+    context::Context,
+    namespace_scope::NamespaceScope,
+};
 
 /// Syncs the referenced objects of one kind. It never returns.
 pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Update>) {
@@ -33,7 +37,7 @@ pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Up
     let mut all = Vec::new();
     for namespace in scope.watches() {
         let (sender, receiver) = watch::channel::<Versions>(None);
-        watches.push(versions(&context.api, &resource, namespace, sender));
+        watches.push(versions(context, &resource, namespace, sender));
         all.push(receiver);
     }
     join(join_all(watches), follow(context, kind, all, updates)).await;

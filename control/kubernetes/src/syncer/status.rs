@@ -43,9 +43,9 @@ use super::{
     kinds::Source,
     object::ObjectKey,
     state::{Entry, GATEWAY, INGRESS, INGRESS_CLASS, State, StatusView},
-    watch::REQUEST_TIMEOUT,
 };
 use crate::{
+    api_watch::REQUEST_TIMEOUT,
     context::{Context, DeployFailures},
     names::FIELD_MANAGER,
     namespace_scope::NamespaceScope,

@@ -1,28 +1,22 @@
 //! The watches of the API server.
 //!
-//! - A custom kind is watched while its CRD exists, at the first version that both sides know.
-//! - A watch or a list that stays silent is restarted.
+//! A custom kind is watched while its CRD exists, at the first version that both sides know.
 
-use std::{collections::BTreeMap, fmt::Debug, future::pending, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Debug, future::pending, sync::Arc};
 
-use futures_util::{
-    StreamExt,
-    future::{OptionFuture, join_all, join4},
-    stream::BoxStream,
-};
+use futures_util::future::{OptionFuture, join_all, join4};
 use kube::{
-    Api, Client, Resource,
+    Api, Resource,
     api::{ApiResource, DynamicObject, ListParams, PartialObjectMeta},
     core::DynamicResourceScope,
-    runtime::watcher::{Config, Error, Event, watcher},
+    runtime::watcher::{Config, Event},
 };
 use resources::Kind;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
-use tasks::Backoff;
 use tokio::{
     sync::{mpsc, watch},
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tracing::warn;
 
@@ -32,18 +26,13 @@ use super::{
     state::Update,
 };
 use crate::{
-    api_health::ApiHealth,
+    api_call::apply,
+    api_health::Failures,
+    api_watch::{REQUEST_TIMEOUT, RETRY, Watch},
     context::Context,
     names::SERVER,
-    watched::{WATCH_SECONDS, apply},
 };
 
-/// Timeout of a request to the API server. For a list, that is one page.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The backoff after a failed request.
-pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// A page is in memory in full, with the `managedFields` of its objects.
-const PAGE_SIZE: u32 = 100;
 /// Kubernetes writes these slices for Services with a selector. The mesh has their pods.
 const OTHER_SLICES: &str = "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
@@ -58,18 +47,22 @@ pub(super) async fn run(context: &Context, updates: &mpsc::Sender<Update>) {
     let builtin = join_all(Source::BUILTIN.map(|source| objects::<DynamicObject>(context, source, "v1", updates)));
     let custom = join_all(Source::custom().map(|source| custom(context, source, receiver.clone(), updates)));
     let jobs = objects::<PartialObjectMeta<DynamicObject>>(context, Source::Job, "v1", updates);
-    join4(versions(&context.api, &definitions, None, crds), builtin, custom, jobs).await;
+    join4(versions(context, &definitions, None, crds), builtin, custom, jobs).await;
 }
 
 /// Publishes the versions of the objects of a resource, in one namespace or in all. It never returns.
 pub(super) async fn versions(
-    client: &Client,
+    context: &Context,
     resource: &ApiResource,
     namespace: Option<String>,
     all: watch::Sender<Versions>,
 ) {
-    let mut watch =
-        Watch::<PartialObjectMeta<DynamicObject>>::new(client, resource, namespace.as_deref(), Config::default());
+    let api = match &namespace {
+        Some(namespace) => Api::namespaced_with(context.api.clone(), namespace, resource),
+        None => Api::all_with(context.api.clone(), resource),
+    };
+    let mut watch = Watch::of_member(context, api, Config::default());
+    watch.may_be_forbidden = namespace.is_some();
     let entry = |object: PartialObjectMeta<DynamicObject>| {
         let metadata = object.metadata;
         let key = (metadata.namespace.unwrap_or_default(), metadata.name.unwrap_or_default());
@@ -146,9 +139,11 @@ async fn served_version(context: &Context, source: Source, updates: &mpsc::Sende
     let one = ListParams::default().limit(1);
     let mut backoff = RETRY;
     let mut is_reported = false;
+    let mut failures = Failures::default();
     'retry: loop {
         for &version in versions {
             let api = Api::<DynamicObject>::all_with(context.api.clone(), &source.api_resource(version));
+            let started = Instant::now();
             let error = match timeout(REQUEST_TIMEOUT, api.list_metadata(&one)).await {
                 Ok(Ok(_)) => return version,
                 Ok(Err(kube::Error::Api(status))) if status.code == 404 => continue,
@@ -156,10 +151,12 @@ async fn served_version(context: &Context, source: Source, updates: &mpsc::Sende
                 Err(elapsed) => elapsed.to_string(),
             };
             warn!(kind = source.name(), %error, "cannot list a kind in Kubernetes, will try again");
-            context.api_health.watch_failed(&source.api_resource(version).plural, &error);
+            let plural = source.api_resource(version).plural;
+            failures.record(&context.api_health, started, &format!("It cannot watch {plural}: {error}"));
             backoff.sleep().await;
             continue 'retry;
         }
+        failures.end();
         if !std::mem::replace(&mut is_reported, true) {
             warn!(kind = source.name(), ?versions, "the CRD is not established, or serves none of these versions");
             send(updates, Update::Unserved(source)).await;
@@ -183,15 +180,14 @@ where
     let trust_domain = context.credentials.trust_domain();
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
-    let mut watch = Watch::<K>::new(&context.api, &source.api_resource(version), None, config);
-    watch.health = Some(context.api_health.clone());
+    let api = Api::<K>::all_with(context.api.clone(), &source.api_resource(version));
+    let mut watch = Watch::of_member(context, api, config);
     // Jobs only give names to pods. The RBAC of release 0.4.0 lacks them, which must not stop the sync.
     watch.may_be_forbidden = source == Source::Job;
     loop {
         let update = match watch.next().await {
             Event::Init => Update::Listing(source),
-            Event::InitApply(mut object) | Event::Apply(mut object) => {
-                object.meta_mut().managed_fields = None;
+            Event::InitApply(object) | Event::Apply(object) => {
                 let object = json!(object);
                 Update::Object(
                     ObjectKey::of(source, &object),
@@ -209,84 +205,4 @@ where
 pub(super) async fn send(updates: &mpsc::Sender<Update>, update: Update) {
     // The receiver is dropped only together with the watches.
     let _closed = updates.send(update).await.is_err();
-}
-
-/// The watcher of `kube`, which restarts a silent watch, with a backoff and a timeout for lists.
-struct Watch<K> {
-    api: Api<K>,
-    config: Config,
-    plural: String,
-    events: BoxStream<'static, Result<Event<K>, Error>>,
-    is_listing: bool,
-    /// Whether a forbidden list counts as empty, so that one namespace does not block the sync of the others. That
-    /// holds only for the first list of a namespace: an API server that is starting may refuse a later one, which must
-    /// not remove certificates.
-    may_be_forbidden: bool,
-    backoff: Backoff,
-    /// Gets the failures, unless they are expected, as for the Secrets of a namespace that the servers may not read.
-    health: Option<Arc<ApiHealth>>,
-}
-
-impl<K> Watch<K>
-where
-    K: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + 'static,
-{
-    fn new(client: &Client, resource: &ApiResource, namespace: Option<&str>, config: Config) -> Self {
-        let api = match namespace {
-            Some(namespace) => Api::<K>::namespaced_with(client.clone(), namespace, resource),
-            None => Api::<K>::all_with(client.clone(), resource),
-        };
-        let config = config.timeout(WATCH_SECONDS).page_size(PAGE_SIZE);
-        let events = watcher(api.clone(), config.clone()).boxed();
-        Self {
-            api,
-            config,
-            plural: resource.plural.clone(),
-            events,
-            is_listing: true,
-            may_be_forbidden: namespace.is_some(),
-            backoff: RETRY,
-            health: None,
-        }
-    }
-
-    async fn next(&mut self) -> Event<K> {
-        loop {
-            let next = if self.is_listing {
-                timeout(REQUEST_TIMEOUT, self.events.next()).await.ok().flatten()
-            } else {
-                self.events.next().await
-            };
-            match next {
-                Some(Ok(event)) => {
-                    self.is_listing = matches!(event, Event::Init | Event::InitApply(_));
-                    if !self.is_listing {
-                        self.backoff.reset();
-                        self.may_be_forbidden = false;
-                    }
-                    return event;
-                }
-                Some(Err(Error::InitialListFailed(kube::Error::Api(status))))
-                    if status.code == 403 && self.may_be_forbidden =>
-                {
-                    self.may_be_forbidden = false;
-                    return Event::InitDone;
-                }
-                Some(Err(error)) => {
-                    warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again");
-                    self.health.iter().for_each(|health| health.watch_failed(&self.plural, &error.to_string()));
-                }
-                None => {
-                    warn!(resource = %self.plural, "Kubernetes does not respond to a list, will try again");
-                    self.events = watcher(self.api.clone(), self.config.clone()).boxed();
-                }
-            }
-            self.backoff.sleep().await;
-        }
-    }
 }

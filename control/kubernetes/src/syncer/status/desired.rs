@@ -13,6 +13,7 @@ use super::{
     merge::{is_same, merge},
 };
 use crate::{
+    api_call::truncated,
     json::{items, text},
     syncer::{
         details::{CustomResourceDetails, ObjectDetails},
@@ -21,7 +22,6 @@ use crate::{
         object::{GENERATION_ANNOTATION, ObjectKey},
         state::{Entry, StatusView},
     },
-    watched::truncated,
 };
 
 const ACCEPTED: &str = "Accepted";
