@@ -33,6 +33,7 @@ STEPS=(
   lost_node
   drain
   disabled_agent
+  interrupted_hook
   uninstall
 )
 
@@ -144,6 +145,7 @@ from=$(now)
 
 for name in "${STEPS[@]}"; do
   [[ -z ${ONLY:-} || " $ONLY " == *" $name "* ]] || continue
+  [[ $name != interrupted_hook || -n ${ONLY:-} || ${LONG:-} == 1 ]] || continue
   step "$name, from $(date -u +%T) UTC"
   start=$SECONDS result=passed
   tolerate ''

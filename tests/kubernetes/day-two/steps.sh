@@ -336,6 +336,31 @@ disabled_agent() {
   await_joined
 }
 
+# Helm is interrupted while the hook waits for the agents to stop, and the release is rolled back.
+interrupted_hook() {
+  local upgrading
+  finalizers() { system patch daemonset meshstore-node-agent --type json -p "[$1]"; }
+  tolerate "$RELEASED"
+  defer upgrade nodeAgent.enabled=true
+  # This finalizer keeps the hook waiting, as the agent of a dead node would.
+  finalizers '{"op": "add", "path": "/metadata/finalizers", "value": ["meshstore.io/test"]}'
+  helm upgrade meshstore "$CHART" --namespace "$SERVERS_NAMESPACE" --reuse-values --set nodeAgent.enabled=false &
+  upgrading=$!
+  TIMEOUT=300 expect Z system get daemonset meshstore-node-agent -o jsonpath='{.metadata.deletionTimestamp}'
+  kill $upgrading
+  wait $upgrading || true
+  helm rollback meshstore --namespace "$SERVERS_NAMESPACE"
+  eventually lacks node-agent system get pods
+  finalizers '{"op": "remove", "path": "/metadata/finalizers"}'
+  expect 'its remaining objects stay' system logs job/meshstore-remove-node-agent
+  system get serviceaccount,clusterrole,clusterrolebinding meshstore-node-agent
+  expect 'meshstore-node-agent is missing' "$MESHSTORE" doctor
+
+  upgrade nodeAgent.enabled=true
+  await_rollouts
+  await_joined
+}
+
 uninstall() {
   tolerate "$RELEASED|^admission lost"
   helm uninstall meshstore --namespace "$SERVERS_NAMESPACE" --timeout 5m

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::{
     api_call::{WriteError, call},
-    json::text,
-    names::{FIELD_MANAGER, SERVERS_MAX, server_name},
+    json::{items, text},
+    names::{FIELD_MANAGER, GATE_PATH, SERVER, SERVERS_MAX, server_name},
     server_pod::installed_namespace,
 };
 
@@ -120,6 +120,11 @@ impl Cluster {
         Ok(json!(applied.map_err(|error| failed("apply", &object_ref(manifest), &error))?))
     }
 
+    /// Whether new pods get an init container that waits for the node agent.
+    pub(super) async fn is_node_agent_enabled(&self) -> Result<bool, InstallError> {
+        Ok(adds_gates(&self.get(&injector()).await?))
+    }
+
     /// Returns whether the object existed.
     pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
         // A deletion in the foreground tells the node agents that no other agents follow them.
@@ -183,6 +188,16 @@ pub(super) fn reference(api_version: &str, kind: &str, namespace: &str, name: &s
     let metadata =
         if namespace.is_empty() { json!({"name": name}) } else { json!({"name": name, "namespace": namespace}) };
     json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
+}
+
+/// Names the configuration of the injector's webhooks.
+pub(super) fn injector() -> Value {
+    reference("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration", "", SERVER)
+}
+
+/// Whether one of the injector's webhooks adds the init container that waits for the node agent.
+pub(super) fn adds_gates(webhooks: &Value) -> bool {
+    items(&webhooks["webhooks"]).iter().any(|webhook| webhook["clientConfig"]["service"]["path"] == GATE_PATH)
 }
 
 fn name(object: &Value) -> &str {

@@ -24,15 +24,23 @@ impl Cluster {
     pub async fn check_pods(&self) -> Result<Vec<Finding>, InstallError> {
         let Some(namespace) = self.servers_namespace().await? else { return Ok(Vec::new()) };
         let mut messages = Vec::new();
-        for (kind, name) in [("StatefulSet", SERVER), ("DaemonSet", NODE_AGENT)] {
-            messages.extend(of_set(self, &self.get(&reference("apps/v1", kind, &namespace, name)).await?).await?);
+        let servers = self.get(&reference("apps/v1", "StatefulSet", &namespace, SERVER)).await?;
+        let agents = self.get(&reference("apps/v1", "DaemonSet", &namespace, NODE_AGENT)).await?;
+        for set in [&servers, &agents] {
+            messages.extend(of_set(self, set).await?);
         }
         let pending = ListParams::default().fields("status.phase=Pending");
         let of_redirect = |pod: &Value| of_pod(pod, named(&pod["status"]["initContainerStatuses"], REDIRECT)?);
         let redirects = self.list_matching(&ApiResource::erase::<Pod>(&()), None, pending, of_redirect).await?;
         messages.extend(redirects.unwrap_or_default());
         let fix = "see 'kubectl describe' for this object. docs/operations/platforms.md says what each platform needs";
-        Ok(messages.into_iter().take(REPORTED_MAX).map(|message| Finding { is_error: true, message, fix }).collect())
+        let mut findings: Vec<_> =
+            messages.into_iter().take(REPORTED_MAX).map(|message| Finding { is_error: true, message, fix }).collect();
+        if agents.is_null() && self.is_node_agent_enabled().await? {
+            let message = format!("the DaemonSet {namespace}/{NODE_AGENT} is missing, so new pods of the mesh wait");
+            findings.push(Finding { is_error: true, message, fix: "run 'helm upgrade' or 'meshstore install' again" });
+        }
+        Ok(findings)
     }
 }
 

@@ -12,14 +12,11 @@ use tokio::time::Instant;
 
 use super::{
     chart,
-    cluster::{Cluster, InstallError, reference},
+    cluster::{Cluster, InstallError, injector},
     delete_all, is_of_helm, readiness,
     values::Values,
 };
-use crate::{
-    json::items,
-    names::{GATE_PATH, NODE_AGENT, SERVER},
-};
+use crate::names::NODE_AGENT;
 
 /// How long the servers may take to restart without the agent. It equals Helm's default timeout.
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
@@ -41,19 +38,20 @@ pub async fn remove_node_agent(
     if objects.is_empty() {
         return Ok(());
     }
-    let webhooks = reference("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration", "", SERVER);
     if is_uninstalling {
-        objects.insert(0, webhooks);
-    } else {
-        let unready_reason = || async {
-            let of_servers = readiness::of_servers(&cluster, namespace).await?;
-            // While this Job waits, a rollback may turn the agent on again.
-            let is_enabled = adds_gates(&cluster.get(&webhooks).await?);
-            Ok(is_enabled.then(|| "the node agent is still enabled".to_owned()).or(of_servers))
-        };
-        readiness::wait(Instant::now() + RESTART_TIMEOUT, report, unready_reason).await?;
+        objects.insert(0, injector());
+        return delete_all(&cluster, &objects, report).await;
     }
-    delete_all(&cluster, &objects, report).await
+    readiness::wait(Instant::now() + RESTART_TIMEOUT, report, || readiness::of_servers(&cluster, namespace)).await?;
+    for object in objects.chunks(1) {
+        // This Job outlives a Helm that is interrupted. So a rollback may turn the agent on again at any time.
+        if cluster.is_node_agent_enabled().await? {
+            report("The node agent is enabled again, so its remaining objects stay");
+            break;
+        }
+        delete_all(&cluster, object, report).await?;
+    }
+    Ok(())
 }
 
 /// In the order in which they are deleted.
@@ -62,14 +60,10 @@ fn agent_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
     Ok(all.into_iter().rev().filter(|object| object["metadata"]["name"] == NODE_AGENT).collect())
 }
 
-fn adds_gates(webhooks: &Value) -> bool {
-    items(&webhooks["webhooks"]).iter().any(|webhook| webhook["clientConfig"]["service"]["path"] == GATE_PATH)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::text;
+    use crate::{install::cluster::adds_gates, json::text};
 
     #[test]
     fn the_agents_stop_before_they_lose_their_permissions() {
