@@ -79,8 +79,8 @@ impl ApiHealth {
     }
 
     /// Why a watch is stale. `None` if none is.
-    pub(crate) fn problem(&self) -> Option<Arc<str>> {
-        self.reasons.lock().iter().filter_map(Weak::upgrade).min()
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.reasons.lock().iter().filter_map(Weak::upgrade).min().as_deref().map(str::to_owned)
     }
 
     pub(crate) fn is_reachable(&self) -> bool {
@@ -122,8 +122,8 @@ pub(crate) async fn probe(api: &kube::Client, store: &Client, health: &ApiHealth
             None => failures.end(),
         }
         // Without the API server all watches fail, so the reason of the probe explains theirs.
-        let reason = failures.reason.clone().or_else(|| health.problem());
-        reason.as_deref().unwrap_or_default().clone_into(&mut problem.lock());
+        *problem.lock() =
+            failures.reason.as_deref().map(str::to_owned).or_else(|| health.problem()).unwrap_or_default();
         // A member without the API server gives the lock up to any other candidate, and does not campaign again. So
         // unless this member still has the lock, a candidate is a member that reaches the API server.
         let has_given_up = failures.reason.is_some() && health.tenures.is_empty();

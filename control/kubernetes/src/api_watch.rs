@@ -23,6 +23,7 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
+    api_call::describe,
     api_health::{ApiHealth, Failures, STALE_AFTER},
     context::Context,
 };
@@ -103,7 +104,11 @@ impl<K: Resource + Clone + Debug + DeserializeOwned + Send + 'static> Watch<K> {
                     self.may_be_forbidden = false;
                     return Event::InitDone;
                 }
-                Some(Err(error)) => self.has_failed(Instant::now(), &error.to_string(), is_forbidden(&error)).await,
+                Some(Err(Error::InitialListFailed(error) | Error::WatchStartFailed(error))) => {
+                    let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
+                    self.has_failed(Instant::now(), &describe(&error), is_forbidden).await;
+                }
+                Some(Err(error)) => self.has_failed(Instant::now(), &error.to_string(), false).await,
                 None if self.is_listing => {
                     self.events = watcher(self.api.clone(), self.config.clone()).boxed();
                     self.has_failed(started, &format!("no response within {REQUEST_TIMEOUT:?}"), false).await;
@@ -131,14 +136,6 @@ impl<K: Resource + Clone + Debug + DeserializeOwned + Send + 'static> Watch<K> {
         }
         self.backoff.sleep().await;
     }
-}
-
-fn is_forbidden(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::InitialListFailed(kube::Error::Api(status)) | Error::WatchStartFailed(kube::Error::Api(status))
-            if status.code == 403
-    )
 }
 
 /// A member's [`cache`] of the selected objects of all namespaces.
@@ -203,7 +200,7 @@ mod tests {
     }
 
     /// The member's problem after each step, which lasts for its seconds.
-    async fn problems(namespace: Option<&str>, steps: &[(Statuses, u64)]) -> Vec<Option<Arc<str>>> {
+    async fn problems(namespace: Option<&str>, steps: &[(Statuses, u64)]) -> Vec<Option<String>> {
         let (statuses, of_server) = channel(steps[0].0);
         let client = api_server(of_server);
         let api = namespace.map_or_else(|| Api::all(client.clone()), |name| Api::namespaced(client.clone(), name));
@@ -245,6 +242,6 @@ mod tests {
     async fn only_a_single_namespace_may_be_forbidden() {
         let steps = [((Some(StatusCode::FORBIDDEN), OK), 60)];
         assert_eq!(problems(Some("team"), &steps).await, [None]);
-        assert!(problems(None, &steps).await[0].is_some());
+        assert_eq!(problems(None, &steps).await, [Some("It cannot watch pods: refused".to_owned())]);
     }
 }
