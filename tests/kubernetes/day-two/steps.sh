@@ -350,7 +350,7 @@ interrupted_hook() {
   kill $upgrading
   wait $upgrading || true
   helm rollback meshstore --namespace "$SERVERS_NAMESPACE"
-  eventually lacks node-agent system get pods
+  eventually lacks meshstore-node-agent system get pods
   finalizers '{"op": "remove", "path": "/metadata/finalizers"}'
   expect 'its remaining objects stay' system logs job/meshstore-remove-node-agent
   system get serviceaccount,clusterrole,clusterrolebinding meshstore-node-agent
