@@ -105,8 +105,7 @@ impl<K: Resource + Clone + Debug + DeserializeOwned + Send + 'static> Watch<K> {
                     return Event::InitDone;
                 }
                 Some(Err(Error::InitialListFailed(error) | Error::WatchStartFailed(error))) => {
-                    let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
-                    self.has_failed(Instant::now(), &describe(&error), is_forbidden).await;
+                    self.has_failed(Instant::now(), &describe(&error), self.is_expected(&error)).await;
                 }
                 Some(Err(error)) => self.has_failed(Instant::now(), &error.to_string(), false).await,
                 None if self.is_listing => {
@@ -124,12 +123,17 @@ impl<K: Resource + Clone + Debug + DeserializeOwned + Send + 'static> Watch<K> {
         self.failures.end();
     }
 
-    async fn has_failed(&mut self, since: Instant, error: &str, is_forbidden: bool) {
+    /// Whether a supported installation has this failure, so that it is no problem of the member. A CRD may be missing,
+    /// and the chart's value `rbac.namespaces` may name a namespace that does not exist yet.
+    fn is_expected(&self, error: &kube::Error) -> bool {
+        let kube::Error::Api(status) = error else { return false };
+        status.code == 404 || (status.code == 403 && self.api.namespace().is_some())
+    }
+
+    async fn has_failed(&mut self, since: Instant, error: &str, is_expected: bool) {
         let plural = self.api.resource_url().rsplit('/').next().unwrap_or_default();
         warn!(resource = plural, namespace = self.api.namespace(), error, "cannot watch Kubernetes, will try again");
-        // The chart's value `rbac.namespaces` may name a namespace that does not exist yet, or lacks its RoleBinding.
-        // The resources that need it say so in their status.
-        if is_forbidden && self.api.namespace().is_some() {
+        if is_expected {
             self.failures.end();
         } else {
             self.failures.record(&self.health, since, &format!("It cannot watch {plural}: {error}"));
@@ -239,7 +243,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_single_namespace_may_be_forbidden() {
+    async fn a_kind_may_be_missing_and_a_single_namespace_may_be_forbidden() {
+        assert_eq!(problems(None, &[((Some(StatusCode::NOT_FOUND), OK), 60)]).await, [None]);
         let steps = [((Some(StatusCode::FORBIDDEN), OK), 60)];
         assert_eq!(problems(Some("team"), &steps).await, [None]);
         assert_eq!(problems(None, &steps).await, [Some("It cannot watch pods: refused".to_owned())]);
