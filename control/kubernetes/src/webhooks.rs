@@ -194,6 +194,9 @@ impl Webhooks {
 
 fn response(reviewed: Result<Value, StatusCode>) -> Response<Body> {
     let mut response = Response::new(Body::empty());
+    // The API server would keep using a connection after this pod has left the Service. It does not repeat a review
+    // that crosses the close of that connection, so the stop of this server could fail the admission of a pod.
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     match reviewed {
         Ok(review) => {
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -213,6 +216,13 @@ fn response(reviewed: Result<Value, StatusCode>) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_api_server_keeps_no_connection() {
+        for reviewed in [Ok(json!({})), Err(StatusCode::BAD_REQUEST)] {
+            assert_eq!(response(reviewed).headers()[header::CONNECTION], "close");
+        }
+    }
 
     /// Regression test: 500,000 containers took 2.4 GiB.
     #[test]
