@@ -9,6 +9,7 @@ mod address_limits;
 mod bug;
 #[cfg(feature = "full")]
 mod date;
+mod drain;
 mod duration;
 mod error_chain;
 mod filter_type;
@@ -41,6 +42,7 @@ pub use address_limits::{AddressLimits, effective_address, special_address_kind}
 pub use bug::Bug;
 #[cfg(feature = "full")]
 pub use date::rfc3339;
+pub use drain::{DRAIN_TIME_DEFAULT, DRAIN_TIME_MAX};
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
 pub use error_chain::error_chain;
 pub use filter_type::FilterType;

@@ -101,6 +101,17 @@ impl LimitValue for Duration {
     }
 }
 
+/// A limit that overrides the mesh's configuration if it is set.
+impl<T: LimitValue> LimitValue for Option<T> {
+    fn parse(text: &str) -> Result<Self, LimitError> {
+        T::parse(text).map(Some)
+    }
+
+    fn format(&self, is_bytes: bool) -> String {
+        self.as_ref().map_or_else(|| "unset".to_owned(), |value| value.format(is_bytes))
+    }
+}
+
 /// The name of a field on the command line.
 pub fn limit_name(field: &str) -> String {
     field.replace('_', "-")

@@ -79,6 +79,8 @@ pub const ROOTS_SECRET: &str = "ROOTCA";
 pub const DISCOVERY_METADATA: &str = "meshstore.discovery";
 /// The metadata of a pod's listeners, and its one field, with the names of that pod's workload.
 pub const WORKLOAD_METADATA: &str = "meshstore.workload";
+/// The metadata of all listeners of a proxy, and its one field, with the drain time of that proxy, such as `90s`.
+pub const DRAIN_TIME_METADATA: &str = "meshstore.drain_time";
 /// The label that names the canonical service of a workload, before any other label.
 pub const CANONICAL_NAME_LABEL: &str = "service.istio.io/canonical-name";
 /// The label that names the canonical revision of a workload, before any other label.

@@ -51,7 +51,10 @@ use proto::{
     google::protobuf::Any,
 };
 use types::{
-    names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, TEMPLATE_CHAIN, WORKLOAD_METADATA},
+    names::{
+        DISCOVERY_METADATA, DRAIN_TIME_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, TEMPLATE_CHAIN, WORKLOAD_METADATA,
+    },
+    parse_duration,
     pod::WorkloadNames,
 };
 
@@ -87,6 +90,8 @@ pub struct ListenerConfig {
     pub use_original_dst: bool,
     /// The names of the proxy's own workload. `None` unless that is a pod.
     pub workload: Option<Arc<WorkloadNames>>,
+    /// The drain time of the whole proxy, if the mesh's configuration sets one.
+    pub drain_time: Option<Duration>,
     /// The SPIFFE IDs of the mesh's gateways.
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
@@ -264,6 +269,7 @@ impl ListenerConfig {
         let gateway_headers = GatewayHeaders::parse(&discovery.remove(GATEWAY_HEADERS_KEY).unwrap_or_default());
         let public_url = PublicUrlRules::compile(&metadata_strings(wire.metadata.as_ref(), PublicUrlRules::METADATA))?;
         let workload = metadata_strings(wire.metadata.as_ref(), WORKLOAD_METADATA).remove(WORKLOAD_METADATA);
+        let drain_time = metadata_strings(wire.metadata.as_ref(), DRAIN_TIME_METADATA).remove(DRAIN_TIME_METADATA);
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
             let name = wire.name.clone();
@@ -291,6 +297,7 @@ impl ListenerConfig {
             use_original_dst: wire.use_original_dst.take().is_some_and(|flag| flag.value),
             by_port: BTreeMap::new(),
             workload: workload.as_deref().and_then(WorkloadNames::parse).map(Arc::new),
+            drain_time: drain_time.and_then(|time| parse_duration(&time).ok()),
             gateways: gateways.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
             continue_on_timeout: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(

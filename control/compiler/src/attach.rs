@@ -18,16 +18,21 @@ mod telemetry;
 
 use model::{FilterKind, Listener, ListenerRole, SettingKind, Source, Traffic};
 
-use crate::{mesh::MeshContext, proxy::Proxy};
+use crate::{
+    mesh::{MeshContext, ingress::Class},
+    proxy::{NodeType, Proxy},
+    translate::{mesh_config_source, source_of},
+};
 
 /// Adds filters or settings to those listeners of a proxy that they apply to.
 type Pass = fn(&mut [Listener], &MeshContext, &Proxy);
 
 /// The order of the passes is not that of their filters, whose types decide their places. A pass may read what an
 /// earlier one has added.
-const LISTENER_PASSES: [Pass; 9] = [
+const LISTENER_PASSES: [Pass; 10] = [
     route_policies,
     trusted_gateways,
+    drain_time,
     authorization::attach,
     jwt::attach,
     scripts::attach,
@@ -59,6 +64,19 @@ fn trusted_gateways(listeners: &mut [Listener], context: &MeshContext, proxy: &P
     for listener in listeners.iter_mut().filter(|listener| listener.is_inbound()) {
         let gateways = mesh.gateway_service_accounts.identities(&mesh.snapshot, &proxy.namespace, trust_domain);
         listener.set(Source::default(), SettingKind::Gateways(gateways.into()));
+    }
+}
+
+/// Gives a proxy the drain time of its `IngressClass`, or else that of the mesh.
+fn drain_time(listeners: &mut [Listener], context: &MeshContext, proxy: &Proxy) {
+    let snapshot = &context.snapshot;
+    let is_gateway = proxy.node_type == NodeType::Gateway;
+    let class = is_gateway.then(|| Class::of_proxy(snapshot, &proxy.namespace, &proxy.labels)).flatten();
+    let of_class = class.and_then(|class| Some((source_of(&class.parameters()?).at("data"), class.drain_time()?)));
+    let of_mesh = || Some((mesh_config_source(), snapshot.mesh_config.drain_time()?));
+    let Some((source, time)) = of_class.or_else(of_mesh) else { return };
+    for listener in listeners {
+        listener.set(source.clone(), SettingKind::DrainTime(time));
     }
 }
 

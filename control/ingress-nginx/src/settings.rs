@@ -188,6 +188,8 @@ honoured! {
     GZIP_MIN_LENGTH: u32 = plain(Key, "gzip-min-length", NUMBER).lenient().or("256");
     BROTLI_MIN_LENGTH: u32 = plain(Key, "brotli-min-length", NUMBER).lenient().or("20")
         .note("Both algorithms use the smaller length.");
+    WORKER_SHUTDOWN_TIMEOUT: Duration = plain(Key, "worker-shutdown-timeout", DRAIN_TIME)
+        .note("It is the gateway's [drain time](../operations/draining.md). The default is that of the mesh.");
     HTTP_PORT: u16 = plain(AnyClass, "http-port", PORT).or("80");
     HTTPS_PORT: u16 = plain(AnyClass, "https-port", PORT).or("443");
     DEFAULT_SSL_CERTIFICATE: Reference = plain(AnyClass, "default-ssl-certificate", ANY_SECRET)
@@ -295,7 +297,7 @@ static NOT_HONOURED: &[Row] = &[
     .note("The gateway manages its connections itself."),
     plain(
         Key,
-        "worker-processes worker-cpu-affinity worker-shutdown-timeout max-worker-connections max-worker-open-files \
+        "worker-processes worker-cpu-affinity max-worker-connections max-worker-open-files \
          enable-multi-accept enable-aio-write enable-serial-reloads reuse-port lua-shared-dicts \
          map-hash-bucket-size server-name-hash-max-size server-name-hash-bucket-size proxy-headers-hash-max-size \
          proxy-headers-hash-bucket-size variables-hash-bucket-size variables-hash-max-size gzip-level brotli-level \

@@ -10,7 +10,7 @@ use resources::{
         gateway::TlsProtocol,
     },
 };
-use types::{Regex, RegexUse};
+use types::{DRAIN_TIME_MAX, Regex, RegexUse, parse_duration};
 
 use crate::{
     AuthUrlTemplate, BackendProtocol, NextUpstream, Reference, Satisfy, VerifyClient,
@@ -30,6 +30,9 @@ pub(crate) const POSITIVE: Syntax<u32> =
 pub(crate) const PORT: Syntax<u16> = Syntax(Value("a port"), |text| parse(text).map(NonZero::<u16>::get));
 pub(crate) const SECONDS: Syntax<Duration> = Syntax(NUMBER.0, seconds);
 pub(crate) const TIMEOUT: Syntax<Duration> = Syntax(POSITIVE.0, |text| seconds(text).filter(|time| !time.is_zero()));
+pub(crate) const DRAIN_TIME: Syntax<Duration> = Syntax(Value("a time such as 240s, of at most 24h"), |text| {
+    seconds(text).or_else(|| parse_duration(text).ok()).filter(|time| *time <= DRAIN_TIME_MAX)
+});
 pub(crate) const SIZE: Syntax<u64> = Syntax(Value("a size such as 8m"), size);
 /// A number that is passed on as it is written.
 pub(crate) const DIGITS: Syntax<String> = Syntax(NUMBER.0, |text| text_if(text, seconds(text).is_some()));

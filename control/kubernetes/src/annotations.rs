@@ -1,9 +1,10 @@
 //! The annotations of Istio that the injector honours. An invalid value is rejected.
 
-use std::num::NonZeroU16;
+use std::{num::NonZeroU16, time::Duration};
 
 use ipnet::IpNet;
-use serde_json::Value;
+use serde_json::{Map, Value};
+use types::{DRAIN_TIME_MAX, parse_duration};
 
 use crate::{
     json::entries,
@@ -11,6 +12,8 @@ use crate::{
     proxy_resources::{ProxyResources, Quantity},
 };
 
+/// Its value is Istio's `ProxyConfig`, in YAML.
+pub(crate) const PROXY_CONFIG: &str = "proxy.istio.io/config";
 const CPU: &str = "sidecar.istio.io/proxyCPU";
 const MEMORY: &str = "sidecar.istio.io/proxyMemory";
 const CPU_LIMIT: &str = "sidecar.istio.io/proxyCPULimit";
@@ -34,6 +37,8 @@ pub(crate) struct Annotations {
     /// Flags of `proxy sidecar`.
     pub(crate) sidecar_flags: Vec<String>,
     pub(crate) resources: ProxyResources,
+    /// It overrides the drain time of the mesh.
+    pub(crate) drain_time: Option<Duration>,
     /// The application sees 127.0.0.6 as the address of all its callers.
     pub(crate) hides_callers: bool,
     /// Prometheus scrapes the application itself.
@@ -72,7 +77,7 @@ impl Annotations {
         Ok(parsed)
     }
 
-    /// Returns whether the annotation is honoured. Fails with what a valid value is.
+    /// Returns whether all of the annotation is honoured. Fails with what a valid value is.
     fn add(&mut self, key: &str, value: &str) -> Result<bool, &'static str> {
         let quantity = |name: &str| Quantity::parse(value).map(|quantity| [(name.to_owned(), quantity)]);
         match key {
@@ -97,6 +102,10 @@ impl Annotations {
                 self.hides_callers = value == "REDIRECT";
             }
             "prometheus.istio.io/merge-metrics" => self.keeps_scraping = !boolean(value)?,
+            PROXY_CONFIG => {
+                self.drain_time = drain_time(value);
+                return Ok(self.drain_time.is_some() && proxy_config(value).len() == 1);
+            }
             TEMPLATES_ANNOTATION if matches!(value, "grpc-agent" | "sidecar") => {
                 self.is_proxyless = value == "grpc-agent";
             }
@@ -112,6 +121,17 @@ impl Annotations {
             self.redirect_flags.push(format!("--{flag}={}", list.join(",")));
         }
     }
+}
+
+/// The drain time in the value of [`PROXY_CONFIG`], if it has a valid one.
+pub(crate) fn drain_time(value: &str) -> Option<Duration> {
+    let time = parse_duration(proxy_config(value).get("terminationDrainDuration")?.as_str()?).ok()?;
+    (time <= DRAIN_TIME_MAX).then_some(time)
+}
+
+/// A malformed value has no fields.
+fn proxy_config(value: &str) -> Map<String, Value> {
+    serde_saphyr::from_str(value).unwrap_or_default()
 }
 
 pub(crate) fn boolean(value: &str) -> Result<bool, &'static str> {
@@ -164,6 +184,22 @@ mod tests {
         ] {
             let parsed = parse(&format!("traffic.sidecar.istio.io/{name}"), value).unwrap();
             assert_eq!(parsed.redirect_flags.concat(), flags, "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn of_the_proxy_config_only_a_valid_drain_time_is_honoured() {
+        for (value, seconds, is_honoured) in [
+            ("terminationDrainDuration: 2m", Some(120), true),
+            (r#"{"terminationDrainDuration": "0s"}"#, Some(0), true),
+            ("{terminationDrainDuration: 90s, concurrency: 2}", Some(90), false),
+            ("terminationDrainDuration: 25h", None, false),
+            ("terminationDrainDuration: 1s,workers=9", None, false),
+            ("terminationDrainDuration: [", None, false),
+            ("", None, false),
+        ] {
+            assert_eq!(parse(PROXY_CONFIG, value).unwrap().drain_time, seconds.map(Duration::from_secs), "{value}");
+            assert_eq!(Annotations::is_honoured_on_pod(PROXY_CONFIG, value), is_honoured, "{value}");
         }
     }
 

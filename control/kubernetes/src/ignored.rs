@@ -9,7 +9,7 @@ use serde_json::Value;
 use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 
 use crate::{
-    annotations::Annotations,
+    annotations::{Annotations, PROXY_CONFIG},
     json::{entries, text},
     names::{DEFAULT_CONTAINER_ANNOTATION, INJECT_LABEL, ISTIO_INJECT_LABEL, NEVER_INJECTED, TEMPLATES_ANNOTATION},
 };
@@ -110,14 +110,18 @@ pub(crate) fn ignored_settings(
                 "only a new pod with the image auto gets a gateway, in a namespace with the label meshstore.io/inject=enabled"
             }
             ("Namespace", _) if Annotations::is_honoured_on_namespace(key) => return None,
-            (_, "proxy.istio.io/config") => "set numTrustedProxies and the like in a ProxySettings or the MeshConfig",
+            (_, PROXY_CONFIG) => {
+                "only a pod's terminationDrainDuration of at most 24h applies. Set numTrustedProxies and the like in a \
+                 ProxySettings or the MeshConfig"
+            }
             (_, "networking.istio.io/traffic-distribution") => "use trafficDistribution in the spec of a Service",
             ("Gateway", "networking.istio.io/service-type") => {
                 "its Service is a LoadBalancer, unless a parametersRef says otherwise"
             }
             _ => "meshstore does not support it",
         };
-        let message = format!("the annotation {key} has no effect: {reason}");
+        let effect = if (kind, key) == ("Pod", PROXY_CONFIG) { "has fields without effect" } else { "has no effect" };
+        let message = format!("the annotation {key} {effect}: {reason}");
         let is_internal_gateway = key == "networking.istio.io/service-type" && value != "LoadBalancer";
         Some(Ignored { message, may_guard_access: is_internal_gateway || key == "sidecar.istio.io/bootstrapOverride" })
     };

@@ -1,7 +1,9 @@
-//! The flags of `proxy sidecar` that follow from a pod. The injector and the node agent share them.
+//! The flags of a proxy that follow from its pod. The injector, the node agent and deployed gateways share them.
+
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use types::pod::STATUS_PORT;
+use types::{format_duration, pod::STATUS_PORT};
 
 use crate::{
     annotations::{Annotations, boolean},
@@ -19,7 +21,13 @@ pub(crate) fn of_metadata(pod: &Value, annotations: &Annotations) -> Vec<String>
         .filter(|(key, value)| ["app", "version"].contains(key) && !value.is_empty());
     flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
     flags.extend((!annotations.hides_callers && !annotations.is_proxyless).then(|| "--original-source".to_owned()));
+    flags.extend(annotations.drain_time.map(drain_timeout));
     flags
+}
+
+/// The flag that overrides the drain time of the mesh.
+pub(crate) fn drain_timeout(time: Duration) -> String {
+    format!("--limit=drain-timeout={}", format_duration(time))
 }
 
 /// A probe by which the kubelet connects to the application.

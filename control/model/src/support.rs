@@ -61,6 +61,8 @@ pub enum Feature {
     Capture,
     /// Network filters and weights for UDP sessions. Otherwise a UDP listener that needs them is closed.
     UdpFilterChains,
+    /// A proxy that stops drains its connections. Otherwise the client gets no drain time.
+    Drain,
     /// Lua scripts. Otherwise the requests that a script applies to fail.
     Scripts,
     /// A sandbox for Lua scripts. Otherwise the client gets no code of a tenant, and the requests of such a script
@@ -87,6 +89,7 @@ impl Client {
             | Feature::AddressLimits
             | Feature::PartialUpdates
             | Feature::UdpFilterChains
+            | Feature::Drain
             | Feature::ScriptSandbox
             | Feature::ScriptPorts
             | Feature::LimitDryRun

@@ -1,6 +1,6 @@
 //! Which Gateways in Kubernetes belong to this mesh, and what their Deployments and Services need.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use resources::{
     Id, Kind, StoredResource,
@@ -22,6 +22,8 @@ pub struct DeployedGateway {
     pub udp_ports: BTreeSet<u16>,
     /// The `ConfigMap` of its `infrastructure.parametersRef`.
     pub parameters: Option<Arc<StoredResource>>,
+    /// The drain time that the control plane sends to its proxies, if any.
+    pub drain_time: Option<Duration>,
 }
 
 /// The synced, accepted Gateways of this mesh's classes, and its synced classes of Ingresses.
@@ -45,6 +47,7 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
             ports: ports(false),
             udp_ports: ports(true),
             parameters,
+            drain_time: mesh.snapshot.mesh_config.drain_time(),
         })
     });
     let classes = Class::all(&mesh.snapshot).filter_map(|class| {
@@ -59,6 +62,7 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
             ports: class.ports().into(),
             udp_ports: BTreeSet::new(),
             parameters,
+            drain_time: class.drain_time().or(mesh.snapshot.mesh_config.drain_time()),
         })
     });
     deployed.filter(|gateway| !gateway.ports.is_empty() || !gateway.udp_ports.is_empty()).chain(classes).collect()

@@ -1,6 +1,6 @@
 //! The objects that run a Gateway.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use compiler::DeployedGateway;
 use k8s_openapi::{
@@ -24,9 +24,23 @@ use resources::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use types::pod::{CONTAINER, MANAGED_LABEL};
+use types::{
+    DRAIN_TIME_DEFAULT,
+    pod::{CONTAINER, MANAGED_LABEL},
+};
 
-use crate::{json::items, names::INJECT_LABEL, proxy_container, proxy_resources::ProxyResources, settings::Settings};
+use crate::{
+    annotations::{PROXY_CONFIG, drain_time},
+    json::items,
+    names::INJECT_LABEL,
+    proxy_container, proxy_flags,
+    proxy_resources::ProxyResources,
+    settings::Settings,
+};
+
+/// What a pod's grace period has beyond the drain time. A gateway first waits up to 10 s for its callers, up to 5 s for
+/// its deregistration, and 1 s for its `drain-delay`. The rest is a margin for its last reports.
+const GRACE_BEYOND_DRAIN: Duration = Duration::from_secs(30);
 
 /// The fields that a patch may have, each as its key and its path. The server applies a patch with its own permissions,
 /// so none may choose what runs, its security context or its service account.
@@ -121,7 +135,11 @@ impl Manifests {
         });
 
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
-        let mut container = proxy_container::container(settings, "gateway", &[], &resources);
+        let proxy_config = patches.pod_annotation(PROXY_CONFIG).or(annotations.get(PROXY_CONFIG).map(String::as_str));
+        let own_drain_time = proxy_config.and_then(drain_time);
+        let grace_period = own_drain_time.or(deployed.drain_time).unwrap_or(DRAIN_TIME_DEFAULT) + GRACE_BEYOND_DRAIN;
+        let flags = Vec::from_iter(own_drain_time.map(proxy_flags::drain_timeout));
+        let mut container = proxy_container::container(settings, "gateway", &flags, &resources);
         let volumes = proxy_container::configure_gateway(&mut container);
         let pod = json!({
             "serviceAccountName": name,
@@ -134,6 +152,7 @@ impl Manifests {
             "tolerations": defaults.tolerations,
             "affinity": defaults.affinity,
             "priorityClassName": defaults.priority_class_name,
+            "terminationGracePeriodSeconds": grace_period.as_secs(),
             "volumes": volumes,
         });
         let annotations: BTreeMap<_, _> = proxy_container::scrape_annotations()
@@ -196,6 +215,11 @@ impl Patches {
             patches[key] = patch;
         }
         Ok(Self(patches))
+    }
+
+    /// An annotation that the patch gives to the pods.
+    fn pod_annotation(&self, key: &str) -> Option<&str> {
+        self.0["deployment"]["spec"]["template"]["metadata"]["annotations"][key].as_str()
     }
 
     /// Removes the patch of the proxy's container, and returns its resources. A patch for Istio calls that container
@@ -278,6 +302,15 @@ mod tests {
     use super::*;
 
     fn manifests(patch: &str) -> Result<Manifests, InvalidParameters> {
+        manifests_with(patch, "", None)
+    }
+
+    /// `annotations`: those of the Gateway's infrastructure.
+    fn manifests_with(
+        patch: &str,
+        annotations: &str,
+        drain_time: Option<Duration>,
+    ) -> Result<Manifests, InvalidParameters> {
         let stored = |text: String| {
             let (mut parsed, errors) = resources::parse(&[SourceText { name: String::new(), text }], "shop");
             assert!(errors.is_empty(), "{errors:?}");
@@ -285,7 +318,8 @@ mod tests {
         };
         let gateway = format!(
             "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge, annotations: {{{UID_ANNOTATION}: a}}}},
-              spec: {{gatewayClassName: meshstore, addresses: [{{value: 10.0.0.1}}], listeners: [{{name: a, port: 80, protocol: HTTP}}]}}}}"
+              spec: {{gatewayClassName: meshstore, infrastructure: {{annotations: {{{annotations}}}}},
+                addresses: [{{value: 10.0.0.1}}], listeners: [{{name: a, port: 80, protocol: HTTP}}]}}}}"
         );
         let parameters = format!(
             "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{notes: a, deployment: '{patch}'}}}}"
@@ -296,6 +330,7 @@ mod tests {
             ports: [80].into(),
             udp_ports: [].into(),
             parameters: Some(stored(parameters)),
+            drain_time,
         };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])
     }
@@ -327,6 +362,27 @@ mod tests {
         let of_pod = of_pod.map(|field| format!("{{spec: {{template: {{spec: {{{field}}}}}}}}}"));
         for patch in of_pod.iter().map(String::as_str).chain(["{spec: {replicas: many}}", "{metadata: {name: a}}"]) {
             assert!(manifests(patch).is_err(), "{patch}");
+        }
+    }
+
+    #[test]
+    fn the_grace_period_covers_the_drain_time() {
+        let annotation = |time: &str| format!(r#"{PROXY_CONFIG}: "terminationDrainDuration: {time}""#);
+        let annotated = format!("{{spec: {{template: {{metadata: {{annotations: {{{}}}}}}}}}}}", annotation("1h"));
+        let own_grace = "{spec: {template: {spec: {terminationGracePeriodSeconds: 7}}}}";
+        let of_mesh = Some(Duration::from_mins(2));
+        for (patch, annotations, of_mesh, flag, seconds) in [
+            ("{}", String::new(), None, None, 60),
+            ("{}", String::new(), of_mesh, None, 150),
+            ("{}", annotation("300s"), of_mesh, Some("5m"), 330),
+            (annotated.as_str(), annotation("300s"), of_mesh, Some("1h"), 3_630),
+            (own_grace, String::new(), of_mesh, None, 7),
+        ] {
+            let deployment = json!(manifests_with(patch, &annotations, of_mesh).expect("valid").deployment);
+            let pod = &deployment["spec"]["template"]["spec"];
+            assert_eq!(pod["terminationGracePeriodSeconds"], seconds, "{patch} {annotations}");
+            let mut arguments = items(&pod["containers"][0]["args"]).iter().filter_map(Value::as_str);
+            assert_eq!(arguments.find_map(|one| one.strip_prefix("--limit=drain-timeout=")), flag);
         }
     }
 

@@ -31,6 +31,8 @@ pub enum SettingKind {
     Gateways(Arc<[String]>),
     /// How long an HTTP connection may be without a request.
     IdleTimeout(Duration),
+    /// How long the proxy waits for its open requests and connections when it stops. All its listeners agree.
+    DrainTime(Duration),
     /// The value of the header `Server` in all responses. If it is empty, responses keep their own.
     ServerHeader(String),
     /// Paths are normalized as in nginx, which also merges and unescapes slashes.

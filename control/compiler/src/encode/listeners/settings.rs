@@ -6,7 +6,10 @@ use filters::PublicUrlRules;
 use model::{AccessLog, Feature, FilterKind, Listener, MetricOverride, SettingKind, Tracing};
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::Struct};
 use types::{
-    names::{API_HEADERS, DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, WORKLOAD_METADATA},
+    format_duration,
+    names::{
+        API_HEADERS, DISCOVERY_METADATA, DRAIN_TIME_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, WORKLOAD_METADATA,
+    },
     pod::WorkloadNames,
 };
 
@@ -23,6 +26,7 @@ pub(super) struct Settings<'a> {
     pub(super) trusted_proxies: u32,
     pub(super) gateways: Option<&'a [String]>,
     pub(super) idle_timeout: Option<Duration>,
+    drain_time: Option<Duration>,
     pub(super) server_header: Option<&'a str>,
     pub(super) has_nginx_paths: bool,
     pub(super) tracing: Option<&'a Tracing>,
@@ -42,6 +46,7 @@ impl<'a> Settings<'a> {
                 SettingKind::TrustedProxies(hops) => all.trusted_proxies = *hops,
                 SettingKind::Gateways(identities) => all.gateways = Some(identities),
                 SettingKind::IdleTimeout(timeout) => all.idle_timeout = Some(*timeout),
+                SettingKind::DrainTime(time) => all.drain_time = Some(*time),
                 SettingKind::ServerHeader(value) => all.server_header = Some(value),
                 SettingKind::NginxPaths => all.has_nginx_paths = true,
                 SettingKind::Tracing(tracing) => all.tracing = Some(tracing),
@@ -69,8 +74,11 @@ impl ListenerEncoder<'_> {
     /// The settings that Envoy's messages have no field for. Only our proxy reads them.
     pub(super) fn metadata(&self) -> Option<Metadata> {
         let names = WorkloadNames::of_pod(&self.proxy.labels);
+        let drain_time =
+            self.settings.drain_time.filter(|_| self.proxy.client.has(Feature::Drain)).map(format_duration);
         let entries = [
             (WORKLOAD_METADATA, names.map(|names| fields([(WORKLOAD_METADATA, string_value(&names.to_string()))]))),
+            (DRAIN_TIME_METADATA, drain_time.map(|time| fields([(DRAIN_TIME_METADATA, string_value(&time))]))),
             (PublicUrlRules::METADATA, self.settings.public_url_rules()),
             (DISCOVERY_METADATA, self.gateway_trust()),
             (telemetry::METADATA, self.settings.metrics.map(telemetry::metric_overrides)),

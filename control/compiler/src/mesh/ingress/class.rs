@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use ingress_nginx::{Annotations, NGINX_CONTROLLER, Reference, Setting, settings};
@@ -182,6 +183,11 @@ impl<'a> Class<'a> {
     /// The ports for HTTP and for HTTPS.
     pub(crate) fn ports(self) -> [u16; 2] {
         [settings::HTTP_PORT, settings::HTTPS_PORT].map(|key| self.settings().value(key))
+    }
+
+    /// The drain time of its proxies, if it replaces that of the mesh.
+    pub(crate) fn drain_time(self) -> Option<Duration> {
+        self.settings().get(settings::WORKER_SHUTDOWN_TIMEOUT).copied()
     }
 
     /// The Secret for the hosts without a certificate of their own, and for clients without SNI.

@@ -158,6 +158,9 @@ message! {
         gateway_topology: Option<Topology>,
         /// The headers that proxies add to requests and responses.
         proxy_headers: Option<ProxyHeaders>,
+        /// The drain time: how long a proxy that stops waits for its open requests and connections, at most `24h`. The
+        /// flag `--limit drain-timeout` of a proxy overrides it. An Envoy is not drained. Default: `30s`.
+        termination_drain_duration: Option<GoDuration>,
         /// Mesh-wide tracing defaults.
         tracing: Option<ProxyTracing>,
     }
@@ -194,6 +197,10 @@ impl MeshConfig {
         defaults::validate(self, check);
         tls_algorithms::validate(self, check);
         self.proxy_headers().validate(check);
+        check.duration_or_zero(
+            format_args!("data.{MESH}.defaultConfig.terminationDrainDuration"),
+            self.drain_time().map(GoDuration),
+        );
         validate_retries(
             check,
             &format!("data.{MESH}.defaultHttpRetryPolicy"),
@@ -221,6 +228,11 @@ impl MeshConfig {
     /// The protocol detection timeout, if it is set.
     pub fn protocol_detection_timeout(&self) -> Option<std::time::Duration> {
         self.protocol_detection_timeout.map(|timeout| timeout.0).filter(|duration| !duration.is_zero())
+    }
+
+    /// The drain time of proxies, if it is set.
+    pub fn drain_time(&self) -> Option<std::time::Duration> {
+        Some(self.default_config.as_ref()?.termination_drain_duration?.0)
     }
 
     /// The gateway topology.

@@ -4,7 +4,7 @@ use crate::document::Unsupported;
 
 const DEPRECATED: &str = "Istio has deprecated it";
 const OWN_CA: &str = "the control plane is the mesh's CA";
-const FLAGS: &str = "a proxy takes its ports, control plane address, concurrency and drain time from its command line";
+const FLAGS: &str = "a proxy takes its ports, control plane address and concurrency from its command line";
 const STATISTICS: &str = "proxies have Istio's standard metrics, not Envoy's statistics";
 const OTLP: &str = "telemetry leaves the mesh by OTLP: use the providers opentelemetry and envoyOtelAls";
 
@@ -49,17 +49,8 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         "the mesh does not start proxies: `meshstore proxy` and `meshstore run` do",
     ),
     proxy(&["caCertificatesPem"], OWN_CA),
-    proxy(
-        &[
-            "concurrency",
-            "discoveryAddress",
-            "drainDuration",
-            "proxyAdminPort",
-            "statusPort",
-            "terminationDrainDuration",
-        ],
-        FLAGS,
-    ),
+    proxy(&["concurrency", "discoveryAddress", "proxyAdminPort", "statusPort"], FLAGS),
+    proxy(&["drainDuration"], "a changed listener keeps its connections: terminationDrainDuration sets the drain time"),
     proxy(&["connectionSettings"], "the flag --limit of a proxy sets its connection limits"),
     proxy(&["controlPlaneAuthPolicy"], "proxies always connect to the control plane by mTLS"),
     proxy(&["envoyAccessLogService", "envoyMetricsService", "statsdUdpAddress"], OTLP),
