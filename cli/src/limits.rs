@@ -81,7 +81,7 @@ as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
         }
         let mut limits = proxy::Limits::default();
         change_limits(&["drain=7s".to_owned()], &mut [&mut limits]).unwrap();
-        assert_eq!(limits.drain_timeout.as_secs(), 7);
+        assert_eq!(limits.drain_timeout.map(|time| time.as_secs()), Some(7));
     }
 
     fn table(sets: &mut [&mut dyn Limits]) -> String {

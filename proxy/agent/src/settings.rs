@@ -593,9 +593,12 @@ types::limits! {
         /// After `drain-delay`, the application of `meshstore run` gets SIGTERM when its requests have finished, or
         /// after this time. The time that the deregistration has taken is subtracted.
         pub application_signal_delay: Duration = Duration::from_secs(3),
-        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown,
-        /// `meshstore run` waits for its application instead.
-        pub drain_timeout: Duration = Duration::from_secs(30),
+        /// The drain time: after `drain-delay`, open requests and connections have this time to finish. If it is unset,
+        /// the mesh's `terminationDrainDuration` applies, or else 30 seconds.
+        pub drain_timeout: Option<Duration> = None,
+        /// How long an idle HTTP connection stays open for one more request when it drains. The default is a second
+        /// longer than the clients of Node.js and HTTPX keep an idle connection.
+        pub drain_idle_timeout: Duration = Duration::from_secs(6),
     }
 }
 

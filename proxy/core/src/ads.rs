@@ -231,6 +231,7 @@ impl Client {
         if let Some(names) = built.listeners.iter().find_map(|listener| listener.workload.as_ref()) {
             self.shared.telemetry.name_workload(names);
         }
+        self.shared.drain_times.configure(built.listeners.iter().find_map(|listener| listener.drain_time));
         self.shared.credentials.replace_federated(&self.builder.federated.values().cloned().collect::<Vec<_>>());
         self.shared.credentials.replace_external(match built.snapshot.secrets.get(EXTERNAL_CAS_SECRET) {
             Some(SecretContent::ExternalCas(bundles)) => bundles,

@@ -59,7 +59,15 @@ pub(crate) async fn handshake(
     let is_http2 = match connection.config.codec {
         Codec::Http1 => false,
         Codec::Http2 => true,
-        Codec::Auto => socket.negotiated_h2() || timeout(connection.idle_timeout(), socket.starts_http2()).await??,
+        Codec::Auto if socket.negotiated_h2() => true,
+        Codec::Auto => tokio::select! {
+            biased;
+            detected = timeout(connection.idle_timeout(), socket.starts_http2()) => detected??,
+            // Boxed, because few connections drain before their first request.
+            () = connection.drain.cancelled().then(|()| Box::pin(connection.drain_idle())) => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        },
     };
     Ok(if is_http2 {
         http2_server::serve(versions, socket).map_err(io::Error::other).boxed()

@@ -38,6 +38,7 @@ mod body;
 mod capture;
 mod concurrency;
 mod downstream;
+mod drain_times;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod http;

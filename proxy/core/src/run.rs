@@ -17,7 +17,7 @@ use futures_util::{FutureExt, future::OptionFuture};
 use tasks::TaskGroup;
 use telemetry::{LocalWorkload, SharedFlag, Telemetry};
 use tokio::{sync::oneshot, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     admin::{AdminState, StatusPort, await_gateway_removal},
@@ -46,8 +46,8 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
 /// Grace period for forwarding the data that an application sent before it exited.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a proxy until `stop`, then drains connections for the time that [`Limits`](crate::Limits) allow. A proxy that a
-/// hot restart has replaced also returns after its last connection.
+/// Runs a proxy until `stop`, then drains connections for at most its drain time. A proxy that a hot restart has
+/// replaced also returns after its last connection.
 ///
 /// # Errors
 /// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
@@ -129,7 +129,7 @@ pub async fn run_captured(
         let drained = async {
             should_drain.cancelled().await;
             draining.cancel();
-            drain(&workers, &shared.pending_uploads, &config, config.limits.application_signal_delay).await
+            drain(&workers, &shared, &config, config.limits.application_signal_delay).await
         };
         tokio::select! {
             () = finish_connections(&workers, &exclusive) => {}
@@ -200,13 +200,13 @@ async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
 
 /// As [`drain`], while the processes that this one has replaced do the same.
 async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Config, signal_delay: Duration) -> usize {
-    let mut own = pin!(drain(workers, &shared.pending_uploads, config, signal_delay));
+    let mut own = pin!(drain(workers, shared, config, signal_delay));
     let mut others = pin!(shared.parents.drain());
     tokio::select! {
         () = &mut others => own.await,
         aborted = &mut own => {
             // Those that take longer exit with this process.
-            let _late = timeout(config.limits.drain_timeout, others).await;
+            let _late = timeout(shared.drain_times.drain_time(), others).await;
             aborted
         }
     }
@@ -315,7 +315,13 @@ async fn leave_load_balancing(
     }
     // A caller that does not respond must not use up the application's grace period.
     let signal_delay = config.limits.application_signal_delay.saturating_sub(started.elapsed());
-    tracing::info!(?signal_delay, "draining");
+    let serving_time = match &config.application {
+        Some(application) if !application.exited.is_cancelled() => signal_delay,
+        None if !is_native_sidecar(config) => Duration::MAX,
+        _ => Duration::ZERO,
+    };
+    shared.drain_times.set_serving_time(Some(serving_time));
+    tracing::info!(?signal_delay, drain_time = ?shared.drain_times.drain_time(), "draining");
     tokio::time::sleep(delay(config)).await;
     if is_terminating {
         shared.terminating.cancel();
@@ -330,14 +336,12 @@ fn delay(config: &Config) -> Duration {
 }
 
 /// Waits for the open connections, and for the application of `meshstore run` to exit. Returns how many were aborted.
-async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config, signal_delay: Duration) -> usize {
-    let limits = &config.limits;
+async fn drain(workers: &Workers, shared: &ProxyShared, config: &Config, signal_delay: Duration) -> usize {
+    let pending_uploads = &shared.pending_uploads;
+    let drain_time = shared.drain_times.drain_time();
     if let Some(application) = &config.application {
-        let limit = if application.exited.is_cancelled() && !config.has_inbound() {
-            BACKLOG_TIMEOUT
-        } else {
-            limits.drain_timeout
-        };
+        let limit =
+            if application.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { drain_time };
         // Only the application closes its streams, so the application gets its signal while the streams are open.
         application.exited.run_until_cancelled(workers.drain(signal_delay)).await;
         if !config.hot_restart.replaced.is_cancelled() {
@@ -356,12 +360,16 @@ async fn drain(workers: &Workers, pending_uploads: &TaskTracker, config: &Config
             tracing::error!("a server has not read all that the application has sent, and gets a reset");
         }
         aborted
-    } else if config.is_in_pod() && config.role == Role::Sidecar {
-        // The kubelet stops a native sidecar after the application has exited.
+    } else if is_native_sidecar(config) {
         workers.drain(LAST_BYTES_TIMEOUT).await
     } else {
-        workers.drain(limits.drain_timeout).await
+        workers.drain(drain_time).await
     }
+}
+
+/// Whether the proxy is the sidecar of a pod. The kubelet stops that only after the application has exited.
+fn is_native_sidecar(config: &Config) -> bool {
+    config.is_in_pod() && config.role == Role::Sidecar
 }
 
 fn own_workload(config: &Config) -> Workload {

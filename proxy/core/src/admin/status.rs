@@ -29,7 +29,7 @@ use tokio::{
 use types::pod::{LAST_ERROR_PATH, METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 
 use super::{Reply, app_metrics::AppMetrics, metrics, serve, text};
-use crate::worker::ProxyShared;
+use crate::{drain_times::DrainTimes, worker::ProxyShared};
 
 /// The path that load balancers check in front of the gateways of Istio's charts.
 const ISTIO_READY_PATH: &str = "/healthz/ready";
@@ -85,8 +85,8 @@ impl StatusPort {
         let listener = TcpListener::from_std(listener)?;
         let telemetry = shared.map(|shared| shared.telemetry.clone());
         let port = Arc::new(Self { telemetry, ..Self::new(config, address, ready.clone()) });
-        if let Some(app_stopping) = shared.and_then(|shared| shared.app_stopping.clone()) {
-            tasks.spawn("pod-termination", port.clone().drain_after_hook(app_stopping));
+        if let Some(ProxyShared { app_stopping: Some(stopping), drain_times, .. }) = shared {
+            tasks.spawn("pod-termination", port.clone().drain_after_hook(stopping.clone(), drain_times.clone()));
         }
         if let Some(shared) = shared.filter(|_| port.needs_redirect_rules) {
             tasks.spawn("redirect-test", pod_rules::report_missing(shared.telemetry.problems.clone()));
@@ -200,14 +200,17 @@ impl StatusPort {
 
     /// Moves the callers without a proxy to other pods, by draining their HTTP connections. It does so repeatedly,
     /// because a caller may reconnect to this pod until kube-proxy has removed it.
-    async fn drain_after_hook(self: Arc<Self>, app_stopping: Arc<Notify>) {
+    async fn drain_after_hook(self: Arc<Self>, app_stopping: Arc<Notify>, drain_times: Arc<DrainTimes>) {
         loop {
             self.hook_called.notified().await;
             let called = Instant::now();
+            drain_times.set_serving_time(Some(PRE_STOP_DELAY));
             while called.elapsed() < DRAIN_PERIOD {
                 app_stopping.notify_waiters();
                 sleep(PRE_STOP_DELAY / 10).await;
             }
+            // Any client can call the hook, so the pod may not be terminating at all.
+            drain_times.set_serving_time(None);
         }
     }
 }

@@ -100,4 +100,16 @@ impl HttpConnection {
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
     }
+
+    /// How long the connection may be without a request once it drains.
+    pub(super) fn drain_idle_timeout(&self) -> Duration {
+        self.shared.drain_times.idle_timeout(self.downstream.info.peer_identity.is_some())
+    }
+
+    /// Waits until the connection has been without a request for the [`Self::drain_idle_timeout`], counted from now.
+    pub(super) async fn drain_idle(&self) {
+        let limit = self.drain_idle_timeout();
+        tokio::time::sleep(limit).await;
+        self.activity.idle(limit).await;
+    }
 }

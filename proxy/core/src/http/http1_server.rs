@@ -16,7 +16,6 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -42,9 +41,6 @@ use super::{
     role::Role,
 };
 use crate::{body::SharedSocket, in_box::in_box, poll_on_wake::PollOnWake, upstream::InterimResponses};
-
-/// How long an idle connection that drains waits for a last request.
-const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves requests until the connection closes.
 pub(super) fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> impl Future<Output = io::Result<()>> {
@@ -171,7 +167,7 @@ impl Server {
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && !is_draining && drained.poll_unpin(cx).is_ready() => {
                         is_draining = true;
-                        self.timer.set(DRAIN_GRACE);
+                        self.timer.set(self.connection.drain_idle_timeout());
                     }
                     Poll::Pending => {
                         return self

@@ -2,6 +2,8 @@
 //!
 //! - Each stream is a task, which the connection's account owns. A change of policy resets only the streams that it
 //!   denies, and sends no GOAWAY.
+//! - A connection drains by two GOAWAY frames. `h2` sends the second when the client has acknowledged a PING, so no
+//!   request in flight is refused. A client that acknowledges nothing gets it when the connection has been idle.
 //! - `h2` closes the connection of a client that floods it with resets, stream errors, or empty or tiny DATA frames.
 
 use std::{
@@ -24,7 +26,7 @@ use codecs::{
     },
 };
 use filters::is_grpc;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::OptionFuture};
 use h2::{
     Reason,
     server::{Builder, Connection, SendResponse},
@@ -89,8 +91,9 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     let mut is_dead = PollOnWake::new(is_dead);
     let drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
     let mut drains = PollOnWake::new(drains);
-    let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
+    let ignores_goaway = pin!(client.activity.idle(idle + UNSENT_TIMEOUT));
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
+    let mut drain_idle = None;
     let account = Account::current();
     let mut buffers = account.reserve(net::Usage::default());
     let mut partial_head = None;
@@ -124,8 +127,18 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
         });
         tokio::select! {
             biased;
-            _ = &mut drains => connection.graceful_shutdown(),
+            _ = &mut drains => {
+                connection.graceful_shutdown();
+                drain_idle = Some(Box::pin(client.drain_idle()));
+            }
             ended = served => break ended,
+            Some(()) = OptionFuture::from(drain_idle.as_mut()) => {
+                drain_idle = None;
+                // `h2` may still have the end of a response for a slow client.
+                if !connection.has_streams() {
+                    connection.abrupt_shutdown(Reason::NO_ERROR);
+                }
+            }
             () = &mut is_dead => return Ok(()),
             () = &mut ignores_goaway => return Ok(()),
         }

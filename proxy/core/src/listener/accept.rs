@@ -27,12 +27,12 @@ use tokio::{
 };
 use tokio_rustls::{rustls, rustls::pki_types::UnixTime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
+use types::{DRAIN_TIME_DEFAULT, SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
 use xds::{FilterChain, InspectedConnection, ListenerConfig, TransportProtocol};
 
 use self::serve::ActiveConnection;
 use super::{
-    ListenerGeneration, RejectionReporter,
+    BACKLOG, ListenerGeneration, RejectionReporter,
     admission::Admission,
     bypass::Bypass,
     detect::{detect, transport_protocol},
@@ -48,6 +48,10 @@ use crate::{
     worker::ProxyShared,
 };
 
+/// The longest drain of a connection that its listener would now serve in another way, or not at all. A longer drain
+/// time must not prolong the old configuration.
+pub(super) const OUTDATED_TIME_MAX: Duration = DRAIN_TIME_DEFAULT;
+
 /// The accept loop of one worker and listener.
 pub(crate) struct AcceptLoop {
     pub(crate) shared: Arc<ProxyShared>,
@@ -62,7 +66,7 @@ pub(crate) struct AcceptLoop {
     pub(super) terminating: Option<CancellationToken>,
     /// Cancelled when the listener gets no more configuration.
     pub(super) removed: CancellationToken,
-    /// How long its connections may drain after that.
+    /// How long its connections may drain after that, unless the drain time is shorter.
     pub(super) removal_grace: Duration,
     /// Whether the proxy runs under `meshstore run`.
     pub(super) has_application: bool,
@@ -115,6 +119,8 @@ pub(super) enum CloseReason {
 impl AcceptLoop {
     /// Accepts connections until the listener is closed.
     pub(crate) async fn run(self, listener: TcpListener) {
+        // The drain must not end before the last connection is accepted. `meshstore run` waits for its application.
+        let _accepting = (!self.has_application).then(|| self.connections.token());
         let this = Arc::new(self);
         if let Some(terminating) = &this.terminating {
             // Later connections are those of peers, which must not be closed before their first request.
@@ -130,7 +136,11 @@ impl AcceptLoop {
     async fn accept_all(self: &Arc<Self>, listener: &TcpListener, drain: &CancellationToken) {
         let mut has_warned = false;
         let accept = || net::accept_with_backoff(|| listener.accept());
-        while let Some((stream, address)) = self.stop_accepting.run_until_cancelled(accept()).await {
+        // Closing the socket would reset the connections in its accept queue, whose clients may have sent requests.
+        let mut queued = (0..BACKLOG).map_while(|_| accept_queued(listener).ok());
+        while let Some((stream, address)) =
+            self.stop_accepting.run_until_cancelled(accept()).await.or_else(|| queued.next())
+        {
             let address = net::canonical(address);
             // Before anything else, since the client may close its socket soon.
             if let Err(error) = self.check_user(&stream, address) {
@@ -325,7 +335,7 @@ impl AcceptLoop {
     async fn drain_deadline(&self, drain: CancellationToken, http_drain: CancellationToken) -> CloseReason {
         drain.cancelled().await;
         http_drain.cancel();
-        Box::pin(self.drain_timeout()).await;
+        Box::pin(self.drain_timeout(self.drain_limit())).await;
         CloseReason::Drained
     }
 
@@ -339,39 +349,50 @@ impl AcceptLoop {
         mut certificate: PeerCertificate,
         binding: Option<BindingGuard<'_>>,
     ) -> CloseReason {
-        let limit = self.shared.limits.drain_timeout;
-        loop {
+        let limit = loop {
+            let drain_time = self.shared.drain_times.drain_time();
             let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
             certificate = tokio::select! {
                 biased;
                 () = certificate.revoked() => return CloseReason::Revoked,
-                () = drain.cancelled() => break,
+                () = drain.cancelled() => break self.drain_limit(),
                 Some(renewed) = OptionFuture::from(binding.as_ref().map(|binding| binding.renewed(&certificate))) => renewed,
-                () = expiry(Some(certificate.not_after - limit.min(left / 4))) => break drain.cancel(),
+                () = expiry(Some(certificate.not_after - drain_time.min(left / 4))) => break drain_time,
                 // The removal of the CA would fail the requests of a client that cannot reauthenticate, such as Envoy.
                 () = certificate.superseded(), if !http_drain.is_cancelled() => {
                     http_drain.cancel();
                     continue;
                 }
             };
-        }
+        };
         http_drain.cancel();
         tokio::select! {
             biased;
             () = certificate.revoked() => CloseReason::Revoked,
             () = expiry(Some(certificate.not_after)) => CloseReason::Expired,
-            () = self.drain_timeout() => CloseReason::Drained,
+            () = self.drain_timeout(limit) => CloseReason::Drained,
         }
     }
 
-    /// Waits for the drain timeout. On shutdown, an application's connections stay open until it exits, as long as they
-    /// get new policies.
-    async fn drain_timeout(&self) {
+    /// Whether the listener's connections drain because the proxy stops, or because the listener is removed.
+    fn is_closing(&self) -> bool {
+        self.closed.is_cancelled() || self.shared.terminating.is_cancelled()
+    }
+
+    /// How long a connection may drain. Unless its listener closes, it drains because that listener has changed.
+    fn drain_limit(&self) -> Duration {
+        let drain_time = self.shared.drain_times.drain_time();
+        if self.is_closing() { drain_time } else { drain_time.min(OUTDATED_TIME_MAX) }
+    }
+
+    /// Waits for `limit`. On shutdown, an application's connections stay open until it exits, as long as they get new
+    /// policies.
+    async fn drain_timeout(&self, limit: Duration) {
         // Boxed, so that the future of every connection does not grow by it.
-        let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));
+        let drained = Box::pin(self.removed.run_until_cancelled(sleep(limit)));
         if drained.await.is_none() {
-            sleep(self.removal_grace).await;
-        } else if self.has_application && (self.closed.is_cancelled() || self.shared.terminating.is_cancelled()) {
+            sleep(self.removal_grace.min(limit)).await;
+        } else if self.has_application && self.is_closing() {
             self.removed.cancelled().await;
         }
     }
@@ -480,6 +501,13 @@ impl AcceptLoop {
         };
         Downstream::new(info, self.shared.telemetry.peer_labels(PeerLabels::client(identity)))
     }
+}
+
+/// Takes a connection from the accept queue, without waiting. Tokio may not have noticed that connection yet.
+fn accept_queued(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    let (socket, address) = socket2::SockRef::from(listener).accept()?;
+    socket.set_nonblocking(true)?;
+    Ok((TcpStream::from_std(socket.into())?, address.as_socket().ok_or(io::ErrorKind::InvalidData)?))
 }
 
 /// A connection whose client is known.

@@ -286,7 +286,8 @@ impl Mesh {
                 workers: 2,
                 warming_timeout: Duration::from_secs(1),
                 drain_delay: Duration::ZERO,
-                drain_timeout: Duration::from_secs(2),
+                drain_timeout: Some(Duration::from_secs(2)),
+                drain_idle_timeout: Duration::from_secs(1),
                 ..Limits::default()
             },
             ..Config::default()

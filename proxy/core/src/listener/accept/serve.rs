@@ -239,6 +239,8 @@ impl ActiveConnection<'_> {
         match (self.chain.http(), chain.http()) {
             // The policies of requests cannot be enforced on opaque TCP.
             (None, Some(_)) => return Err(CloseReason::Changed),
+            // The old chain would stay in use for the whole drain time.
+            (Some(_), None) if self.listener.is_closing() => return Err(CloseReason::Changed),
             // The new chain allows any bytes of this client, so its requests may finish under the old one.
             (Some(_), None) => self.drain.cancel(),
             (Some(_), Some(config)) => {
