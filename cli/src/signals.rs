@@ -1,13 +1,19 @@
 //! Ctrl-C and SIGTERM: the first stops a long-running command gracefully, the second immediately.
 
+use std::time::Duration;
+
 use futures_util::future::LocalBoxFuture;
 use tokio::{
     select,
     signal::unix::{Signal, SignalKind, signal},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::failure::{Exit, Failure};
+
+/// Signals within this time count as one. Some supervisors, such as `timeout`, signal both a process and its group.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(100);
 
 /// Runs `work`. The first signal cancels the token that it gets.
 pub(crate) async fn until_stopped<F>(work: impl FnOnce(CancellationToken) -> F) -> Result<(), Failure>
@@ -30,9 +36,18 @@ async fn run_until_stopped(
         () = either(&mut interrupt, &mut terminate) => stop.cancel(),
     }
     tracing::info!("shutting down");
+    let second_signal = async {
+        let duplicates = async {
+            loop {
+                either(&mut interrupt, &mut terminate).await;
+            }
+        };
+        let _elapsed = timeout(DUPLICATE_WINDOW, duplicates).await;
+        either(&mut interrupt, &mut terminate).await;
+    };
     select! {
         outcome = work => outcome,
-        () = either(&mut interrupt, &mut terminate) => Err(Failure::new(Exit::Interrupted, "stopped by a second signal")),
+        () = second_signal => Err(Failure::new(Exit::Interrupted, "stopped by a second signal")),
     }
 }
 
