@@ -9,7 +9,6 @@ mod address_limits;
 mod bug;
 #[cfg(feature = "full")]
 mod date;
-mod drain;
 mod duration;
 mod error_chain;
 mod filter_type;
@@ -35,6 +34,7 @@ mod revision;
 pub mod secrets;
 pub mod sidecar_protocol;
 pub mod store_grant;
+mod timeouts;
 #[cfg(feature = "full")]
 pub mod virtual_ip;
 
@@ -42,7 +42,6 @@ pub use address_limits::{AddressLimits, effective_address, special_address_kind}
 pub use bug::Bug;
 #[cfg(feature = "full")]
 pub use date::rfc3339;
-pub use drain::{DRAIN_TIME_DEFAULT, DRAIN_TIME_MAX};
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
 pub use error_chain::error_chain;
 pub use filter_type::FilterType;
@@ -60,3 +59,4 @@ pub use rate_limiter::RateLimiter;
 pub use re2::{Regex, RegexCost, RegexError, RegexUse, Substitution};
 pub use release::Release;
 pub use revision::{LeaseId, Revision};
+pub use timeouts::{DRAIN_TIME_DEFAULT, DRAIN_TIME_MAX, UDP_IDLE_TIMEOUT};

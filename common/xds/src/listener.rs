@@ -795,8 +795,12 @@ impl TcpConfig {
 
     /// A random cluster, by weight.
     pub fn pick_cluster(&self) -> &Arc<str> {
-        let total = self.weighted_clusters.last().map_or(1, |(sum, _)| *sum);
-        let random_value = rand::random_range(0..total);
-        &self.weighted_clusters[self.weighted_clusters.partition_point(|(sum, _)| *sum <= random_value)].1
+        self.cluster_of_hash(rand::random())
+    }
+
+    /// The cluster that a hash maps to. The weights divide the hashes.
+    pub fn cluster_of_hash(&self, hash: u64) -> &Arc<str> {
+        let point = hash % self.weighted_clusters.last().map_or(1, |(sum, _)| *sum);
+        &self.weighted_clusters[self.weighted_clusters.partition_point(|(sum, _)| *sum <= point)].1
     }
 }

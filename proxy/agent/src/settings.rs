@@ -510,6 +510,8 @@ types::limits! {
         /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive
         /// detects dead peers.
         pub tcp_idle_timeout: Duration = Duration::ZERO,
+        /// A UDP session without datagrams ends after this time, unless a `ProxySettings` has an `idleTimeout`.
+        pub udp_idle_timeout: Duration = types::UDP_IDLE_TIMEOUT,
         /// An idle connection to an endpoint is closed after this time.
         pub upstream_idle_timeout: Duration = Duration::from_mins(1),
         /// Idle HTTP/1.1 connections that each worker keeps for each endpoint.

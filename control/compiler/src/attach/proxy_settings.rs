@@ -44,7 +44,13 @@ pub(super) fn attach(listeners: &mut [Listener], context: &MeshContext, proxy: &
     let of_class = class.and_then(|class| class.parameters().zip(class.proxy_settings()));
     let mut applied = Vec::from_iter(of_class.as_ref().map(|(id, settings)| (source_of(id), settings)));
     applied.extend(settings_of(snapshot, proxy));
-    for (listener, _) in protected(listeners).filter(|(listener, _)| !listener.is_udp) {
+    for (listener, _) in protected(listeners) {
+        if let Some((source, timeout)) = narrowest(&applied, |one| one.connection.as_ref()?.idle_timeout) {
+            listener.set(source.at("spec.connection.idleTimeout"), SettingKind::IdleTimeout(timeout.0));
+        }
+        if listener.is_udp {
+            continue;
+        }
         for (source, settings) in &applied {
             add_headers(listener, source, settings);
             configure_connections(listener, source, settings, proxy);
@@ -120,7 +126,6 @@ fn configure_connections(listener: &mut Listener, source: &Source, settings: &Pr
         ("proxyProtocolHttpsPort", for_gateway(connection.proxy_protocol_https_port.map(SettingKind::HttpsPort))),
         ("trustForwardedHost", for_gateway(connection.trust_forwarded_host.map(SettingKind::TrustForwardedHost))),
         ("numTrustedProxies", connection.num_trusted_proxies.filter(|_| takes_hops).map(SettingKind::TrustedProxies)),
-        ("idleTimeout", connection.idle_timeout.map(|timeout| SettingKind::IdleTimeout(timeout.0))),
         ("serverHeader", connection.server_header.clone().map(SettingKind::ServerHeader)),
     ];
     for (field, kind) in fields.into_iter().filter_map(|(field, kind)| Some((field, kind?))) {

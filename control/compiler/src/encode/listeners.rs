@@ -27,7 +27,7 @@ use proto::envoy::{
         udp::udp_proxy::v3::{UdpProxyConfig, udp_proxy_config::RouteSpecifier},
     },
 };
-use types::names::ANY_PORT;
+use types::{UDP_IDLE_TIMEOUT, names::ANY_PORT};
 
 use super::{
     clusters,
@@ -216,12 +216,15 @@ impl ListenerEncoder<'_> {
     }
 
     fn tcp_proxy(&self, backends: &[Backend]) -> NamedFilter {
-        let config = TcpProxy {
+        let mut config = TcpProxy {
             stat_prefix: self.stat_prefix("tcp"),
             cluster_specifier: Some(cluster_specifier(backends)),
             access_log: self.access_logs(Traffic::Tcp),
             ..clusters::tcp::of_listener(backends, self.context, self.proxy)
         };
+        if self.listener.is_udp {
+            config.idle_timeout = self.settings.idle_timeout.map(duration);
+        }
         NamedFilter::new(TCP_PROXY, &config)
     }
 
@@ -235,6 +238,7 @@ impl ListenerEncoder<'_> {
         let config = UdpProxyConfig {
             stat_prefix: self.stat_prefix("udp"),
             route_specifier: cluster.map(|(name, _)| RouteSpecifier::Cluster(name)),
+            idle_timeout: Some(duration(self.settings.idle_timeout.unwrap_or(UDP_IDLE_TIMEOUT))),
             ..Default::default()
         };
         listener_filter("envoy.filters.udp_listener.udp_proxy", any(&config))

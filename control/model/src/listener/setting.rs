@@ -29,7 +29,7 @@ pub enum SettingKind {
     /// The SPIFFE IDs of the mesh's gateways. A sidecar believes the client's address and the API client that they
     /// forward.
     Gateways(Arc<[String]>),
-    /// How long an HTTP connection may be without a request.
+    /// How long an HTTP connection may be without a request, or a UDP session without a datagram.
     IdleTimeout(Duration),
     /// How long the proxy waits for its open requests and connections when it stops. All its listeners agree.
     DrainTime(Duration),

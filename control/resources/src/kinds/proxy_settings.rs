@@ -141,7 +141,8 @@ message! {
         /// Default: for a gateway, `gatewayTopology.numTrustedProxies` of the mesh config; a sidecar trusts only the
         /// mesh's gateways.
         num_trusted_proxies: Option<u32>,
-        /// Closes an HTTP connection that has had no request for this long. Default: that of the proxy.
+        /// Closes an HTTP connection that has had no request for this long, and ends a gateway's UDP session that has
+        /// had no datagram. Default: that of the proxy.
         idle_timeout: Option<GoDuration>,
         /// Replaces the `server` header of responses. An empty string leaves the header unchanged. Default:
         /// `proxyHeaders.server` of the mesh config.

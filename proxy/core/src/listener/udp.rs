@@ -7,6 +7,8 @@
 //! - A new session passes the network filters. It ends within a second after its route, endpoint or permission is gone.
 //! - Source addresses can be forged, so sessions have a limit of their own. They take nothing from the budget of TCP.
 //! - One worker serves all sessions of a listener. They end when the listener closes, also in a hot restart.
+//! - A hash of the client's address chooses the cluster and the endpoint, so the next process chooses the same ones.
+//!   Only after its endpoint has refused a datagram does a client get a random one.
 
 use std::{
     collections::HashMap,
@@ -15,7 +17,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -31,7 +33,7 @@ use tokio::{
     task::{AbortHandle, JoinSet, coop::consume_budget},
     time::sleep,
 };
-use xds::{ListenerConfig, TcpConfig, TerminalFilter};
+use xds::{ListenerConfig, TcpConfig, TerminalFilter, xxhash};
 
 use super::{ListenerGeneration, admission::Admission, rejections::RejectionReporter};
 use crate::{
@@ -41,8 +43,6 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// Source: the default of Envoy's `udp_proxy`.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The sessions of all listeners. Each takes an ephemeral port, and Linux has about 28,000 of those.
 const SESSIONS_MAX: usize = 16_384;
@@ -81,6 +81,8 @@ struct Session {
     last_received: Instant,
     /// Whether the client has sent more after a response. A flood from random addresses does not do that.
     is_established: bool,
+    /// Whether it has ended because its endpoint has refused a datagram.
+    is_refused: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
@@ -116,15 +118,19 @@ impl UdpListener {
             let bytes = u32::try_from(length + OVERHEAD_BYTES).unwrap_or(u32::MAX);
             let Ok(permit) = budget.clone().try_acquire_many_owned(bytes) else { continue };
             let addresses = (client, local);
+            let mut was_refused = false;
             if sessions.get(&addresses).is_none_or(|session| session.queue.is_closed()) {
-                sessions.remove(&addresses);
+                was_refused = sessions.remove(&addresses).is_some_and(|session| session.is_refused.load(Relaxed));
                 evict(&mut sessions, self.limit.0.load(Relaxed));
             }
             let session = sessions.entry(addresses).or_insert_with(|| {
                 let (queue, datagrams) = mpsc::channel(QUEUE_LENGTH_MAX);
                 let counters = Arc::new(ByteCounters::default());
-                let task = tasks.spawn(self.clone().serve(addresses, datagrams, counters.clone()));
-                Session { queue, counters, last_received: Instant::now(), is_established: false, task }
+                let is_refused = Arc::<AtomicBool>::default();
+                let hash = if was_refused { rand::random() } else { xxhash(0, client.to_string().as_bytes()) };
+                let task =
+                    tasks.spawn(self.clone().serve(addresses, hash, datagrams, counters.clone(), is_refused.clone()));
+                Session { queue, counters, last_received: Instant::now(), is_established: false, is_refused, task }
             });
             session.last_received = Instant::now();
             session.is_established = session.counters.bytes().1 > 0;
@@ -132,38 +138,40 @@ impl UdpListener {
         }
     }
 
-    /// Serves one session until it ends.
+    /// Serves one session until it ends. `hash` chooses its endpoint.
     async fn serve(
         self: Arc<Self>,
         addresses: Addresses,
+        hash: u64,
         datagrams: mpsc::Receiver<Datagram>,
         counters: Arc<ByteCounters>,
+        is_refused: Arc<AtomicBool>,
     ) {
         let info = ConnectionInfo::plaintext(net::canonical(addresses.0), net::canonical(addresses.1));
         let client = Downstream::new(info, self.shared.telemetry.peer_labels(PeerLabels::client(None)));
         let mut admission = Admission::default();
         let mut config = self.config();
         let Some(route) = self.admit(&config, &client, &mut admission).await else { return };
-        let cluster = route.pick_cluster();
+        let cluster = route.cluster_of_hash(hash);
         let mut report = ConnectionReporter::begin(&self.shared, self.worker, &route, &client, cluster);
         report.counters = Arc::clone(&counters);
-        let connected = self.connect(cluster, &client.info).await;
+        let connected = self.connect(cluster, hash, &client.info).await;
         report.attempted_udp(connected.as_ref().map(|(endpoint, _)| &**endpoint));
         let Ok((endpoint, upstream)) = connected else { return };
         let _in_flight = endpoint.track_in_flight();
         let mut relay = pin!(self.relay(addresses, datagrams, &upstream, &counters));
+        let mut idle_timeout = route.idle_timeout;
         while self.has_endpoint(cluster, &endpoint) {
             tokio::select! {
-                () = &mut relay => return,
-                () = counters.idle(IDLE_TIMEOUT) => return,
+                () = &mut relay => return is_refused.store(true, Relaxed),
+                () = counters.idle(idle_timeout.unwrap_or(self.shared.limits.udp_idle_timeout)) => return,
                 () = sleep(RECHECK_INTERVAL) => {}
             }
             if !Arc::ptr_eq(&config, &self.config()) {
                 config = self.config();
                 let current = self.admit(&config, &client, &mut admission).await;
-                if current.is_none_or(|route| !route.has_cluster(cluster)) {
-                    return;
-                }
+                let Some(current) = current.filter(|route| route.has_cluster(cluster)) else { return };
+                idle_timeout = current.idle_timeout;
             }
         }
     }
@@ -191,10 +199,11 @@ impl UdpListener {
     async fn connect(
         &self,
         cluster: &Arc<str>,
+        hash: u64,
         client: &ConnectionInfo,
     ) -> Result<(Arc<Endpoint>, UdpSocket), Failure> {
         let cluster = tcp::without_loop(tcp::cluster(&self.shared, cluster)?, client)?;
-        let chosen = cluster.choose_for(client.peer_address.ip(), &[]).await;
+        let chosen = cluster.balancer.of_hash(hash, Instant::now());
         let endpoint = chosen.filter(|endpoint| is_allowed(endpoint)).ok_or(Failure::NoHealthyUpstream)?;
         let socket = outbound_sockets::udp_for(endpoint.address).map_err(ConnectFailure::Io)?;
         socket.connect(endpoint.address).await.map_err(ConnectFailure::Io)?;
@@ -276,6 +285,7 @@ mod tests {
                 counters: Arc::default(),
                 last_received: Instant::now(),
                 is_established: port == 0,
+                is_refused: Arc::default(),
                 task: tasks.spawn(async {}),
             };
             sessions.insert(addresses(port), session);

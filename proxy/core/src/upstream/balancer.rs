@@ -13,7 +13,7 @@ mod schedule;
 use std::{sync::Arc, time::Instant};
 
 use arc_swap::ArcSwapOption;
-use xds::{EndpointId, LoadBalancerConfig, Locality};
+use xds::{EndpointId, LoadBalancerConfig, Locality, xxhash};
 
 use self::picker::Picker;
 use super::{
@@ -66,6 +66,11 @@ impl LbEndpoint {
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
     }
 
+    /// Whether a session may begin or stay at the endpoint.
+    fn takes_sessions(&self, now: Instant) -> bool {
+        self.healthy_since(now).is_some() && !self.endpoint.health.is_unreachable(now)
+    }
+
     /// Why the endpoint is unhealthy at the moment, if it is.
     pub(super) fn reason(&self, now: Instant) -> Option<String> {
         match self.checker.as_ref().map(|checker| checker.status()) {
@@ -93,7 +98,20 @@ impl LoadBalancer {
     /// The endpoint with this [`Endpoint::session_key`], while it is healthy.
     pub(crate) fn of_session(&self, key: u64, now: Instant) -> Option<&Arc<Endpoint>> {
         let found = self.lb_endpoints.iter().find(|lb_endpoint| lb_endpoint.endpoint.session_key == key)?;
-        (found.healthy_since(now).is_some() && !found.endpoint.health.is_unreachable(now)).then_some(&found.endpoint)
+        found.takes_sessions(now).then_some(&found.endpoint)
+    }
+
+    /// The healthy endpoint for a hash, by weighted rendezvous hashing. It is the same in every process that has the
+    /// same endpoints. This visits all endpoints, and ignores the cluster's algorithm and priorities.
+    pub(crate) fn of_hash(&self, hash: u64, now: Instant) -> Option<&Arc<Endpoint>> {
+        let score = |lb_endpoint: &LbEndpoint| {
+            let random = xxhash(hash, &lb_endpoint.endpoint.session_key.to_le_bytes()) >> u32::BITS;
+            let uniform = f64::from(u32::try_from(random).unwrap_or_default()) / f64::from(u32::MAX);
+            uniform.ln() / f64::from(lb_endpoint.weight)
+        };
+        let usable = self.lb_endpoints.iter().filter(|lb_endpoint| lb_endpoint.takes_sessions(now));
+        let scored = usable.map(|lb_endpoint| (score(lb_endpoint), &lb_endpoint.endpoint));
+        scored.max_by(|(left, _), (right, _)| left.total_cmp(right)).map(|(_, endpoint)| endpoint)
     }
 
     /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.

@@ -60,6 +60,28 @@ fn assert_percents(cluster: &Cluster, now: Instant, expected: &[usize]) {
 }
 
 #[test]
+fn a_hash_keeps_its_endpoint_and_the_weights_divide_the_hashes() {
+    let ports = |weights: &[u32]| -> Vec<u16> {
+        let cluster = cluster(config(Wire::default()), &vec![Locality::default(); weights.len()], None);
+        let weighted = cluster.balancer.endpoints().map(|endpoint| LbEndpoint {
+            endpoint: endpoint.clone(),
+            weight: weights[usize::from(endpoint.address.port())],
+            locality: Locality::default(),
+            healthy: true,
+            added_at: Instant::now(),
+            checker: None,
+        });
+        let balancer =
+            LoadBalancer::new(cluster.balancer.settings, weighted.collect(), cluster.balancer.changes.clone());
+        (0..4_000).map(|hash| balancer.of_hash(hash, Instant::now()).unwrap().address.port()).collect()
+    };
+    let before = ports(&[1, 3]);
+    let first = before.iter().filter(|port| **port == 0).count();
+    assert!((830..1_170).contains(&first), "{first}");
+    assert!(before.iter().zip(ports(&[1, 3, 1])).all(|(before, after)| after == *before || after == 2));
+}
+
+#[test]
 fn requests_spill_over_during_an_ejection_and_return_after_it() {
     let near = Locality::default();
     let far = Locality { priority: 1, ..Locality::default() };

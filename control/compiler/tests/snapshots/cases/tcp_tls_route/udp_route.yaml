@@ -35,3 +35,11 @@ metadata: {name: split}
 spec:
   parentRefs: [{name: edge, sectionName: split}]
   rules: [{backendRefs: [{name: dns, port: 53, weight: 3}, {name: db, port: 5432}]}]
+---
+# The idle timeout also applies to UDP sessions.
+apiVersion: meshstore.io/v1
+kind: ProxySettings
+metadata: {name: edge}
+spec:
+  selector: {matchLabels: {istio: edge}}
+  connection: {idleTimeout: 10m}
