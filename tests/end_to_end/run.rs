@@ -6,6 +6,7 @@ mod ambiguous_paths;
 mod clustered;
 mod exec;
 mod failover;
+mod gateway_restarts;
 mod graceful_shutdown;
 pub(crate) mod host;
 mod instance_addresses;

@@ -11,6 +11,7 @@ mod configuration;
 mod connection_limits;
 mod detection;
 mod dns;
+mod drain;
 mod framing;
 mod grpc;
 mod http2;
