@@ -95,6 +95,8 @@ pub const SNI_KEY: &str = "server_name";
 /// The field of an endpoint's [`DISCOVERY_METADATA`] with the DNS name of its instance below a clusterset host:
 /// `INSTANCE.CLUSTER`.
 pub const HOSTNAME_KEY: &str = "hostname";
+/// The key in an endpoint's [`DISCOVERY_METADATA`] that marks a gateway, or a sidecar whose port has no mutual TLS.
+pub const PLAINTEXT_PROXY_KEY: &str = "plaintext_proxy";
 /// The end of each SNI by which an east-west gateway routes.
 pub const PEER_SNI_SUFFIX: &str = ".peer";
 /// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane

@@ -13,6 +13,8 @@ pub const PEER_METADATA_ALPN_PREFIX: &[u8] = b"meshstore-peer-metadata/1+";
 pub const REAUTHENTICATION_ALPN: &[u8] = b"meshstore-reauth/1";
 /// The ALPN protocol of an HTTP/2 connection whose requests the server's application is to get as HTTP/1.1.
 pub const MULTIPLEXED_HTTP1_ALPN: &[u8] = b"meshstore-multiplexed-http1/1";
+/// The ALPN protocol of an HTTP/1.1 connection on which `close_notify` after a request is the half-close of its client.
+pub const HALF_CLOSE_HTTP1_ALPN: &[u8] = b"meshstore-half-close-http1/1";
 /// The start of an ALPN protocol that names the called instance. No server selects this protocol.
 pub const INSTANCE_ALPN_PREFIX: &[u8] = b"meshstore-instance/";
 /// In a response from a sidecar: its workload did not get the request, because the workload's port is closed.

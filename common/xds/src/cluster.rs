@@ -148,6 +148,7 @@ pub struct Keepalive {
 
 /// One endpoint. `A` is the type of its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct EndpointConfig<A = SocketAddr> {
     /// Where the proxy connects.
     pub address: A,
@@ -167,6 +168,8 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub app_port: Option<u16>,
     /// Whether the address is self-reported by the workload, and unverified.
     pub is_address_unverified: bool,
+    /// Whether it is a gateway, or a sidecar whose port has no mutual TLS.
+    pub is_plaintext_proxy: bool,
     /// Whether its workload is stopping: the health status is `DRAINING`.
     pub is_terminating: bool,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
@@ -466,6 +469,7 @@ fn endpoint_config<A>(
         workload: parse_workload(metadata_strings(metadata, "istio").remove("workload").as_deref()).into(),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
         is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
+        is_plaintext_proxy: discovery.contains_key(types::names::PLAINTEXT_PROXY_KEY),
         is_terminating: health == HealthStatus::Draining,
         sni: discovery.remove(SNI_KEY),
         hostname: discovery.remove(types::names::HOSTNAME_KEY),
@@ -525,6 +529,7 @@ impl<A> EndpointConfig<A> {
             app_port: self.app_port,
             second_ip: self.second_ip,
             is_address_unverified: self.is_address_unverified,
+            is_plaintext_proxy: self.is_plaintext_proxy,
             is_terminating: self.is_terminating,
             sni: self.sni.clone(),
             hostname: self.hostname.clone(),

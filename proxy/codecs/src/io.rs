@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use types::sidecar_protocol::{MULTIPLEXED_HTTP1_ALPN, PEER_METADATA_ALPN_PREFIX};
+use types::sidecar_protocol::{HALF_CLOSE_HTTP1_ALPN, MULTIPLEXED_HTTP1_ALPN, PEER_METADATA_ALPN_PREFIX};
 
 use crate::TlsSocket;
 
@@ -84,6 +84,11 @@ impl Io {
     /// Whether ALPN negotiated HTTP/2.
     pub fn negotiated_h2(&self) -> bool {
         matches!(self.http_protocol(), Some(b"h2" | MULTIPLEXED_HTTP1_ALPN))
+    }
+
+    /// Whether ALPN negotiated that a half-close does not cancel a request.
+    pub fn negotiated_half_close(&self) -> bool {
+        self.http_protocol() == Some(HALF_CLOSE_HTTP1_ALPN)
     }
 }
 

@@ -28,7 +28,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{CANONICAL_NAME_LABEL, DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
+    names::{CANONICAL_NAME_LABEL, DISCOVERY_METADATA, PLAINTEXT_PROXY_KEY, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
     pod::{NODE_UNREADY, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING, WorkloadNames},
 };
 
@@ -241,16 +241,18 @@ fn workload_endpoint(
 ) -> LbEndpoint {
     let mut entries = Vec::new();
     let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
+    let has_mtls = terminates_mtls(policies, port, workload, number);
     let discovery = [
         ("app_port", app_port.map(|port| port.to_string())),
         (SECOND_ADDRESS_LABEL, workload.second_ip().map(|ip| ip.to_string())),
         (UNVERIFIED_ADDRESS_LABEL, workload.labels.get(UNVERIFIED_ADDRESS_LABEL).cloned()),
+        (PLAINTEXT_PROXY_KEY, (!has_mtls && workload.labels.contains_key(TLS_MODE_LABEL)).then(|| "true".to_owned())),
     ];
     if discovery.iter().any(|(_, value)| value.is_some()) {
         let present = discovery.into_iter().filter_map(|(key, value)| Some((key, string_value(&value?))));
         entries.push((DISCOVERY_METADATA, fields(present)));
     }
-    if terminates_mtls(policies, port, workload, number) {
+    if has_mtls {
         let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, string_value("true")));
         entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, string_value(TLS_MODE))].into_iter().chain(proxyless))));
     }

@@ -43,6 +43,8 @@ pub(crate) enum Failure {
     /// The endpoint has refused the stream of the last attempt.
     RefusedStream,
     Reset,
+    /// The endpoint has taken the client's half-close for a close. The client gets no response.
+    ClientLeft,
     /// The connection to the endpoint has failed after the response began.
     BrokenResponse,
     /// The route's timeout has expired.
@@ -76,6 +78,7 @@ impl From<SendFailure> for Failure {
             SendFailure::Overflow => Self::Overflow,
             SendFailure::Connect(failure) => Self::Connect(failure),
             SendFailure::Unsent => Self::Unsent,
+            SendFailure::ClientLeft => Self::ClientLeft,
             SendFailure::Refused => Self::RefusedStream,
             SendFailure::Malformed(error) => {
                 tracing::debug!(%error, "the endpoint's response is malformed");
@@ -112,6 +115,7 @@ impl Failure {
             Self::Overloaded => ResponseFlags::OVERLOAD_MANAGER,
             Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::UPSTREAM_CONNECTION_TERMINATION,
+            Self::ClientLeft => ResponseFlags::DOWNSTREAM_CONNECTION_TERMINATION,
             Self::RefusedStream => ResponseFlags::UPSTREAM_REMOTE_RESET,
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::UPSTREAM_REQUEST_TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
@@ -165,7 +169,7 @@ impl Failure {
                 unavailable(format!("{RESET}connection timeout"))
             }
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
-            Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
+            Self::Unsent | Self::Reset | Self::ClientLeft => unavailable(format!("{RESET}connection termination")),
             Self::BrokenResponse => unavailable("upstream connection termination".to_owned()),
             Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
             Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => {

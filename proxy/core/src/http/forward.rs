@@ -225,8 +225,8 @@ impl<'a> UpstreamRequest<'a> {
                 if let Some(spans) = &mut self.attempts.spans {
                     spans.end(Err(failure.reason()));
                 }
-                // A request that was not sent does not count against the endpoint.
-                self.endpoint.take_if(|_| self.body.is_some());
+                // A request that was not sent, or whose client has left, does not count against the endpoint.
+                self.endpoint.take_if(|_| self.body.is_some() || matches!(failure, Failure::ClientLeft));
                 Err(self.record_no_response(failure))
             }
         }

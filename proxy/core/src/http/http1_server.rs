@@ -6,7 +6,7 @@
 //! - A client that sends a malformed request gets a response, and time to read it, before the connection closes
 //!   (lingering close).
 //! - A client's FIN cancels its request, as in Envoy. If the role allows it, a client may half-close after its last
-//!   request.
+//!   request. A half-close and a close look the same, so the FIN is then passed on, and the endpoint decides.
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace
 //!   period for one more request, whose response has `Connection: close`.
 
@@ -35,6 +35,7 @@ use super::{
     access::{Grant, RequestAuthorization},
     connection::{ConnectionVersions, HttpConnection},
     exchange::Exchange,
+    failure::Failure,
     hop_by_hop::strip_hop_by_hop,
     reply::Response,
     response_body::{ResponseBody, Tunnel},
@@ -50,6 +51,7 @@ pub(super) fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> imp
     let limits = &connection.shared.limits;
     let mut server = Server {
         account: net::Account::current(),
+        negotiated_half_close: socket.io.negotiated_half_close(),
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
             bytes: limits.h1_header_bytes_max,
@@ -115,8 +117,10 @@ struct Server {
     unread: Option<net::Transfer>,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
-    /// Whether the client still wants the current response after its FIN. A half-close and a close look the same.
+    /// Whether the client may still want the current response after its FIN.
     may_half_close: bool,
+    /// Whether the client is a sidecar that may half-close after any request. It cancels one without `close_notify`.
+    negotiated_half_close: bool,
     interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
 }
@@ -243,7 +247,10 @@ impl Server {
             });
             outcome.await
         };
-        let Some(outcome) = outcome else { return Ok(AfterResponse::Close { sending: false }) };
+        let outcome = match outcome {
+            None | Some(Err(Failure::ClientLeft)) => return Ok(AfterResponse::Close { sending: false }),
+            Some(outcome) => outcome,
+        };
         let response = exchange.finish(outcome).await;
         self.respond(response, &to, keep_alive, access).await
     }
@@ -251,7 +258,14 @@ impl Server {
     /// Waits until the client no longer wants the response.
     fn poll_disconnected(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let is_fin = ready!(self.shared.poll_disconnected(cx)).is_ok();
-        if is_fin && self.may_half_close { self.timer.poll(cx) } else { Poll::Ready(()) }
+        if !(is_fin && (self.may_half_close || self.negotiated_half_close)) {
+            return Poll::Ready(());
+        }
+        if self.interim.record_half_close() {
+            // The next poll passes it on.
+            cx.waker().wake_by_ref();
+        }
+        self.timer.poll(cx)
     }
 
     /// Sends a local reply to a request whose head cannot be parsed.
@@ -361,6 +375,9 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_flushed() => {
+                        if self.interim.is_half_closed() {
+                            body.pass_half_close(cx);
+                        }
                         return self.poll_disconnected(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}

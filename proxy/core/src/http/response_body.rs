@@ -148,6 +148,13 @@ impl ResponseBody {
         }
     }
 
+    /// Passes the client's half-close on to an endpoint that speaks HTTP/1.1.
+    pub(super) fn pass_half_close(&mut self, cx: &mut Context<'_>) {
+        if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
+            connection.pass_half_close(cx);
+        }
+    }
+
     /// Whether the endpoint may still read the request.
     pub(super) fn takes_request(&self) -> bool {
         self.pooled.is_some() || self.upload.is_some()
@@ -376,8 +383,10 @@ impl Body for ResponseBody {
         }
         let frame = match ready!(polled) {
             Some(Err(error)) => {
+                let connection = this.pooled.as_mut().and_then(PooledConnection::h1);
+                let has_client_left = connection.is_some_and(|connection| connection.is_half_closed());
                 (this.inner, this.pooled) = (Inner::Empty, None);
-                if let Some(record) = &mut this.record {
+                if let Some(record) = this.record.as_mut().filter(|_| !has_client_left) {
                     record.terminated();
                 }
                 return Poll::Ready(Some(Err(error)));

@@ -21,7 +21,7 @@ use tokio_rustls::{
     },
     server::TlsStream,
 };
-use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
+use types::sidecar_protocol::{HALF_CLOSE_HTTP1_ALPN, MULTIPLEXED_HTTP1_ALPN};
 use xds::{ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
@@ -59,6 +59,9 @@ impl TlsServer {
                 if alpn.contains(&&b"h2"[..]) {
                     // First, because the server's order decides, and a caller offers `http/1.1` with it.
                     alpn.insert(0, MULTIPLEXED_HTTP1_ALPN);
+                }
+                if let Some(http1) = alpn.iter().position(|one| *one == b"http/1.1").filter(|_| !shared.is_gateway) {
+                    alpn.insert(http1, HALF_CLOSE_HTTP1_ALPN);
                 }
                 let after_metadata: Vec<_> = alpn.iter().copied().map(peer_metadata::alpn_before).collect();
                 alpn.splice(..0, after_metadata.iter().map(Vec::as_slice));

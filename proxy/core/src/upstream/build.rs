@@ -271,6 +271,7 @@ impl ClusterBuilder {
             address_filter: config.address_limits.clone().map_or(AddressFilter::Any, AddressFilter::Limited),
             fallback_ip: endpoint.second_ip.filter(|_| !endpoint.is_proxy()),
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
+            takes_half_close: transport == Transport::Plain && !endpoint.is_proxy() && !endpoint.is_plaintext_proxy,
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,

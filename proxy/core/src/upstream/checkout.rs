@@ -166,7 +166,8 @@ impl Endpoint {
             drive(open, self.address, connection);
             return Ok(Checkout::H2(self.pools[worker].add_h2(client, facts, downstream_id)));
         }
-        let client = Client::new(connected.io, settings.head_bytes_max, resets_on_close);
+        let takes_half_close = settings.takes_half_close || connected.io.negotiated_half_close();
+        let client = Client::new(connected.io, settings.head_bytes_max, resets_on_close, takes_half_close);
         Ok(Checkout::H1(Http1Connection::new(client, facts, open)))
     }
 }

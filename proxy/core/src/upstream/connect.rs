@@ -13,7 +13,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 use types::{
     SpiffeId,
-    sidecar_protocol::{MESH_SNI_PREFIX, MULTIPLEXED_HTTP1_ALPN},
+    sidecar_protocol::{HALF_CLOSE_HTTP1_ALPN, MESH_SNI_PREFIX, MULTIPLEXED_HTTP1_ALPN},
 };
 use xds::{Keepalive, Protocol, Transport};
 
@@ -115,6 +115,9 @@ impl Endpoint {
         let own = credentials.svid();
         let mut offered = self.connector.alpn(&connector, http);
         let settings = &self.connector.settings;
+        if settings.is_proxy && offered.iter().any(|one| one == b"http/1.1") {
+            offered.push(HALF_CLOSE_HTTP1_ALPN.to_vec());
+        }
         let metadata = self.own_metadata().filter(|_| settings.is_proxy);
         let is_mesh_tcp = offered.is_empty() && metadata.is_some();
         if is_mesh_tcp {

@@ -46,6 +46,9 @@ pub(crate) struct ConnectionSettings {
     pub(crate) fallback_ip: Option<IpAddr>,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
+    /// Whether the endpoint gets a client's half-close without having negotiated that. A proxy of the mesh would cancel
+    /// the request, and TLS 1.2 has no half-close.
+    pub(crate) takes_half_close: bool,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,

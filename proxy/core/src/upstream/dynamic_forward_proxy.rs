@@ -214,6 +214,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         app_port: None,
         second_ip: None,
         is_address_unverified: false,
+        is_plaintext_proxy: false,
         is_terminating: false,
         sni: None,
         hostname: None,

@@ -39,4 +39,6 @@ pub(crate) enum SendFailure {
     Malformed(Malformed),
     /// The connection or stream was closed. The endpoint may have processed the request.
     Reset(BodyError),
+    /// The endpoint has closed the connection after it got the client's half-close.
+    ClientLeft,
 }

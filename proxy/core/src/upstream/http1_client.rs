@@ -6,6 +6,7 @@
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
 //!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is
 //!   drained before.
+//! - A client's half-close follows its request. The endpoint then decides whether it still responds.
 
 use std::{
     future::poll_fn,
@@ -23,6 +24,7 @@ use codecs::{
 use http::{Method, StatusCode};
 use http_body::{Body, Frame};
 use message::{Headers, RequestHead, ResponseHead, known::KEEP_ALIVE};
+use tokio::io::AsyncWrite;
 
 use super::{InterimResponses, SendFailure};
 use crate::body::{BodyError, RequestBody};
@@ -49,6 +51,9 @@ pub(crate) struct Client {
     reused: bool,
     /// See [`connect_resetting`](crate::overload::connect_resetting).
     resets_on_close: bool,
+    /// Whether a client's half-close can still be passed on.
+    takes_half_close: bool,
+    is_half_closed: bool,
 }
 
 /// Why the head of a response could not be read.
@@ -59,7 +64,7 @@ enum ReadFailure {
 }
 
 impl Client {
-    pub(crate) fn new(io: Io, head_bytes_max: usize, resets_on_close: bool) -> Self {
+    pub(crate) fn new(io: Io, head_bytes_max: usize, resets_on_close: bool, takes_half_close: bool) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
@@ -73,6 +78,8 @@ impl Client {
             closes_at: None,
             reused: false,
             resets_on_close,
+            takes_half_close,
+            is_half_closed: false,
         }
     }
 
@@ -131,6 +138,9 @@ impl Client {
             if let Err(error) = self.poll_progress(cx) {
                 return Poll::Ready(Err(ReadFailure::Other(SendFailure::Reset(error))));
             }
+            if interim.is_some_and(InterimResponses::is_half_closed) {
+                self.pass_half_close(cx);
+            }
             if std::mem::take(&mut is_read_pending) {
                 return Poll::Pending;
             }
@@ -157,7 +167,7 @@ impl Client {
                 }
                 self.has_responded_early |= self.is_uploading();
                 self.decoder = length.into();
-                self.keep_alive = keep_alive;
+                self.keep_alive = keep_alive && !self.is_half_closed;
                 self.closes_at =
                     keep_alive_timeout(&head.headers).map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 // It may come from a sidecar whose workload did not get the request.
@@ -172,7 +182,11 @@ impl Client {
                 if !self.outgoing.begun || (was_reused && nothing_received && head.method.is_idempotent()) {
                     *body = whole_body();
                 }
-                Err(if body.is_some() { SendFailure::Unsent } else { SendFailure::Reset(error.into()) })
+                Err(match body {
+                    Some(_) => SendFailure::Unsent,
+                    None if self.is_half_closed => SendFailure::ClientLeft,
+                    None => SendFailure::Reset(error.into()),
+                })
             }
             Err(ReadFailure::Other(failure)) => Err(failure),
         }
@@ -267,6 +281,21 @@ impl Client {
         }
     }
 
+    /// Shuts the connection down for writing, once the whole request is sent. The caller repeats this with each poll.
+    #[cold]
+    pub(crate) fn pass_half_close(&mut self, cx: &mut Context<'_>) {
+        if self.takes_half_close && !self.is_uploading() {
+            (self.is_half_closed, self.keep_alive) = (true, false);
+            // An error means that the endpoint has closed, which reading shows as well.
+            self.takes_half_close = Pin::new(&mut self.socket.io).poll_shutdown(cx).is_pending();
+        }
+    }
+
+    /// Whether the endpoint has got the client's half-close.
+    pub(crate) fn is_half_closed(&self) -> bool {
+        self.is_half_closed
+    }
+
     /// Whether a part of the request is not sent yet.
     pub(crate) fn is_uploading(&self) -> bool {
         self.upload.is_some() || !self.outgoing.is_flushed()
@@ -327,7 +356,7 @@ mod tests {
     async fn used(headers: &str) -> (Client, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        let mut client = Client::new(Io::Plain(stream), 1024, false);
+        let mut client = Client::new(Io::Plain(stream), 1024, false, true);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
         assert!(client.exchange(&RequestHead::default(), &mut Some(RequestBody::Empty), None).await.is_ok());
@@ -354,6 +383,29 @@ mod tests {
             let is_unsent = matches!(client.exchange(&head, &mut body, None).await, Err(SendFailure::Unsent));
             let is_whole = body.is_some_and(|body| body.size_hint().exact() == Some(5));
             assert_eq!([is_unsent, is_whole], [expected; 2], "{method}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_half_close_follows_the_request_unless_it_would_cancel_it() {
+        for takes_half_close in [true, false] {
+            let (mut client, mut endpoint) = used("").await;
+            client.takes_half_close = takes_half_close;
+            let responding = async {
+                let mut received = Vec::new();
+                while !received.ends_with(b"order") {
+                    assert!(endpoint.read_buf(&mut received).await.expect("read") > 0);
+                }
+                if takes_half_close {
+                    assert_eq!(endpoint.read_buf(&mut received).await.expect("read"), 0);
+                }
+                endpoint.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("written");
+            };
+            let interim = InterimResponses::default();
+            interim.record_half_close();
+            let (head, mut body) = (RequestHead::default(), Some(RequestBody::Full("order".into())));
+            let (outcome, ()) = tokio::join!(client.exchange(&head, &mut body, Some(&interim)), responding);
+            assert_eq!((outcome.is_ok(), client.is_reusable()), (true, !takes_half_close));
         }
     }
 

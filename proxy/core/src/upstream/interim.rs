@@ -1,6 +1,11 @@
-//! The interim responses (status 1xx) of an endpoint, on their way to the client.
+//! The interim responses (status 1xx) of an endpoint, on their way to the client. The client's half-close takes the
+//! opposite way.
 
-use std::{collections::VecDeque, mem};
+use std::{
+    collections::VecDeque,
+    mem,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use http::StatusCode;
 use message::ResponseHead;
@@ -12,7 +17,10 @@ const WAITING_MAX: usize = 16;
 /// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them,
 /// so nothing has to be woken.
 #[derive(Default)]
-pub(crate) struct InterimResponses(Mutex<Interim>);
+pub(crate) struct InterimResponses {
+    state: Mutex<Interim>,
+    is_half_closed: AtomicBool,
+}
 
 #[derive(Default)]
 struct Interim {
@@ -23,12 +31,12 @@ struct Interim {
 impl InterimResponses {
     /// Begins a request. `expects_continue`: its client waits for `100 Continue` before it sends the body.
     pub(crate) fn begin(&self, expects_continue: bool) {
-        self.0.lock().awaits_continue = expects_continue;
+        self.state.lock().awaits_continue = expects_continue;
     }
 
     /// Whether the client still waits for `100 Continue`.
     pub(crate) fn awaits_continue(&self) -> bool {
-        self.0.lock().awaits_continue
+        self.state.lock().awaits_continue
     }
 
     /// Sends `100 Continue` on behalf of the endpoint, since the proxy itself needs the body.
@@ -37,7 +45,7 @@ impl InterimResponses {
     }
 
     pub(super) fn add(&self, head: ResponseHead) {
-        let mut interim = self.0.lock();
+        let mut interim = self.state.lock();
         // The client gets one `100 Continue`, however many attempts there are.
         let is_wanted = if head.status == StatusCode::CONTINUE {
             mem::take(&mut interim.awaits_continue)
@@ -49,8 +57,18 @@ impl InterimResponses {
         }
     }
 
+    /// Records that the client has sent a FIN, and may still want its response. Returns whether that is new.
+    pub(crate) fn record_half_close(&self) -> bool {
+        !self.is_half_closed.swap(true, Relaxed)
+    }
+
+    /// Whether the client has half-closed its connection.
+    pub(crate) fn is_half_closed(&self) -> bool {
+        self.is_half_closed.load(Relaxed)
+    }
+
     /// Takes the oldest response that waits.
     pub(crate) fn take_next(&self) -> Option<ResponseHead> {
-        self.0.lock().waiting.pop_front()
+        self.state.lock().waiting.pop_front()
     }
 }

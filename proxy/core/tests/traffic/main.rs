@@ -14,6 +14,7 @@ mod dns;
 mod drain;
 mod framing;
 mod grpc;
+mod half_close;
 mod http2;
 mod identity;
 mod mesh;

@@ -198,6 +198,7 @@ mod tests {
             app_port: None,
             second_ip: None,
             is_address_unverified: false,
+            is_plaintext_proxy: false,
             is_terminating: false,
             sni: None,
             hostname: None,

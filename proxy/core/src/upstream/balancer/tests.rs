@@ -40,6 +40,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         app_port: None,
         second_ip: None,
         is_address_unverified: false,
+        is_plaintext_proxy: false,
         is_terminating: false,
         sni: None,
         hostname: None,
