@@ -109,6 +109,7 @@ impl TestListener {
             client_cert: None,
             drain: CancellationToken::new(),
             activity: Arc::default(),
+            id: crate::upstream::DownstreamId::unique(),
             pinned: Arc::default(),
             tags: TagsId::default(),
         }

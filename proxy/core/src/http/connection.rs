@@ -22,7 +22,11 @@ use telemetry::TagsId;
 use tokio_util::sync::CancellationToken;
 use xds::{HttpConfig, ListenerConfig};
 
-use crate::{downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
+use crate::{
+    downstream::Downstream,
+    upstream::{DownstreamId, PinnedConnections},
+    worker::ProxyShared,
+};
 
 /// A connection with the latest configuration of its listener. Clones share it.
 ///
@@ -79,6 +83,7 @@ pub(crate) struct HttpConnection {
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) id: DownstreamId,
     pub(crate) pinned: Arc<PinnedConnections>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,

@@ -48,9 +48,10 @@ pub(crate) struct Pool {
 pub(crate) struct DownstreamId(usize);
 
 impl DownstreamId {
-    /// `state` belongs to one downstream connection, and the requests of that connection keep it alive.
-    pub(crate) fn of<T>(state: &Arc<T>) -> Self {
-        Self(Arc::as_ptr(state).addr())
+    /// An ID is never reused, because an attempt to connect may outlive its downstream connection.
+    pub(crate) fn unique() -> Self {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        Self(NEXT.fetch_add(1, Relaxed))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
         forward::{ForwardOptions, UpstreamRequest},
         reply::Outcome,
     },
-    upstream::{DownstreamContext, DownstreamId, Multiplexing},
+    upstream::{DownstreamContext, Multiplexing},
     websocket::mark_upgrade,
 };
 
@@ -126,7 +126,7 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
             // An HTTP/2 connection may carry the requests of many clients.
             pinned: (head.version != Version::HTTP_2).then_some(&connection.pinned),
             interim: Some(&exchange.interim),
-            downstream_id: exchange.is_exclusive.then(|| DownstreamId::of(&connection.pinned)),
+            downstream_id: exchange.is_exclusive.then_some(connection.id),
             multiplexing: exchange.multiplexing,
         },
         instance: downstream.destination.as_ref().and_then(|called| called.instance_in(&cluster.config.name)),

@@ -34,6 +34,7 @@ use crate::{
         request_line::{TcpClient, client_starts_http},
     },
     tls_files::SLOW_CHECK,
+    upstream::DownstreamId,
 };
 
 /// Keeps one connection under the current configuration of its listener.
@@ -182,6 +183,7 @@ impl ActiveConnection<'_> {
             peer_ip: self.downstream.info.peer_address.ip().to_canonical().to_string(),
             drain: self.http_drain.clone(),
             activity: self.slot.activity().clone(),
+            id: previous.map_or_else(DownstreamId::unique, |previous| previous.id),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
         })
     }
