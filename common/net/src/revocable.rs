@@ -1,4 +1,4 @@
-//! Closes a connection when its peer's certificate is revoked or expires.
+//! Closes a connection when its peer's certificate is revoked or expires, or at another event.
 
 use std::{
     fmt, io,
@@ -7,6 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures_util::{FutureExt, future::select};
 use tls::RevocationWatch;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -24,11 +25,11 @@ pub struct Revocable<S> {
     expiry: Expiry,
 }
 
-/// Whether a connection closes when its peer's certificate expires.
+/// The event at which a connection closes. It yields the reason.
 enum Expiry {
     Never,
-    Pending(Pin<Box<dyn Future<Output = ()> + Send + Sync>>),
-    Expired,
+    Pending(Pin<Box<dyn Future<Output = &'static str> + Send + Sync>>),
+    Expired(&'static str),
 }
 
 impl fmt::Debug for Expiry {
@@ -46,7 +47,20 @@ impl<S> Revocable<S> {
     /// The connection also fails when `expired` completes. Reads and writes poll it.
     #[must_use]
     pub fn with_expiry(self, expired: impl Future<Output = ()> + Send + Sync + 'static) -> Self {
-        Self { expiry: Expiry::Pending(Box::pin(expired)), ..self }
+        self.until(expired.map(|()| "the peer's certificate is no longer valid"))
+    }
+
+    /// The connection also fails when `event` yields a reason. Reads and writes poll it.
+    #[must_use]
+    pub fn until(self, event: impl Future<Output = &'static str> + Send + Sync + 'static) -> Self {
+        let expiry = match self.expiry {
+            Expiry::Never => Expiry::Pending(Box::pin(event)),
+            Expiry::Pending(other) => {
+                Expiry::Pending(Box::pin(select(other, Box::pin(event)).map(|first| first.factor_first().0)))
+            }
+            expired @ Expiry::Expired(_) => expired,
+        };
+        Self { expiry, ..self }
     }
 
     /// The connection itself.
@@ -61,12 +75,12 @@ impl<S> Revocable<S> {
 
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if let Expiry::Pending(expiry) = &mut self.expiry
-            && expiry.as_mut().poll(cx).is_ready()
+            && let Poll::Ready(reason) = expiry.as_mut().poll(cx)
         {
-            self.expiry = Expiry::Expired;
+            self.expiry = Expiry::Expired(reason);
         }
-        if let Expiry::Expired = self.expiry {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate is no longer valid"));
+        if let Expiry::Expired(reason) = self.expiry {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
         }
         if self.is_revoked() { Err(revoked()) } else { Ok(()) }
     }
@@ -130,6 +144,13 @@ mod tests {
 
     use super::*;
     use crate::testing::TestCa;
+
+    #[tokio::test]
+    async fn the_first_event_gives_the_reason() {
+        let (near, _far) = tokio::io::duplex(1);
+        let mut connection = Revocable::new(near, None).with_expiry(expiry(None)).until(async { "silent" });
+        assert_eq!(connection.read_u8().await.unwrap_err().to_string(), "silent");
+    }
 
     #[tokio::test]
     async fn a_waiting_read_fails_when_the_peer_is_revoked() {

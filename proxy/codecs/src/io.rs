@@ -41,15 +41,28 @@ impl ByteStream for Box<dyn ByteStream> {
 pub enum Io {
     /// Without TLS.
     Plain(TcpStream),
+    /// Without TLS, and [`until`](Self::until) an event.
+    Watched(Box<Revocable<TcpStream>>),
     /// With TLS, as its client or its server.
     Tls(Box<Revocable<TlsSocket>>),
 }
 
 impl Io {
+    /// Makes reads and writes fail when `event` yields a reason.
+    #[must_use]
+    pub fn until(self, event: impl Future<Output = &'static str> + Send + Sync + 'static) -> Self {
+        match self {
+            Self::Plain(tcp) => Self::Watched(Box::new(Revocable::new(tcp, None).until(event))),
+            Self::Watched(tcp) => Self::Watched(Box::new(tcp.until(event))),
+            Self::Tls(tls) => Self::Tls(Box::new(tls.until(event))),
+        }
+    }
+
     /// The TCP socket.
     pub fn socket(&self) -> SockRef<'_> {
         match self {
             Self::Plain(tcp) => SockRef::from(tcp),
+            Self::Watched(tcp) => SockRef::from(tcp.get_ref()),
             Self::Tls(tls) => SockRef::from(&tls.get_ref().stream.get_ref().0.socket),
         }
     }
@@ -57,7 +70,7 @@ impl Io {
     /// The certificates that the peer has presented.
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         match self {
-            Self::Plain(_) => &[],
+            Self::Plain(_) | Self::Watched(_) => &[],
             Self::Tls(tls) => tls.get_ref().stream.get_ref().1.peer_certificates().unwrap_or_default(),
         }
     }
@@ -70,7 +83,7 @@ impl Io {
     /// The protocol that ALPN has negotiated.
     pub fn alpn_protocol(&self) -> Option<&[u8]> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::Watched(_) => None,
             Self::Tls(tls) => tls.get_ref().stream.get_ref().1.alpn_protocol(),
         }
     }
@@ -96,6 +109,7 @@ macro_rules! either {
     ($self:expr, $io:ident => $call:expr) => {
         match $self.get_mut() {
             Io::Plain($io) => $call,
+            Io::Watched($io) => $call,
             Io::Tls($io) => $call,
         }
     };
@@ -123,6 +137,7 @@ impl AsyncWrite for Io {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(io) => io.is_write_vectored(),
+            Self::Watched(io) => io.is_write_vectored(),
             Self::Tls(io) => io.is_write_vectored(),
         }
     }

@@ -171,7 +171,7 @@ impl ConnectAttempt {
                 let tcp = tcp.into_std().and_then(TcpStream::from_std).map_err(ConnectFailure::Io)?;
                 Ok(Upstream { socket: BufferedSocket::new(Io::Plain(tcp)), ..upstream })
             }
-            Io::Tls(_) => Ok(upstream),
+            Io::Watched(_) | Io::Tls(_) => Ok(upstream),
         };
         Self { outcome: self.outcome.and_then(adopt), ..self }
     }

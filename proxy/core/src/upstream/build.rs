@@ -402,14 +402,14 @@ fn checker(
     before: Option<&LbEndpoint>,
     changes: &Arc<HealthChanges>,
 ) -> Option<Arc<EndpointHealthChecker>> {
-    let settings = config.health_check.as_ref()?;
     let running = before
         .filter(|lb_endpoint| Arc::ptr_eq(&lb_endpoint.endpoint, endpoint))
         .and_then(|lb_endpoint| lb_endpoint.checker.clone());
-    let running = running.filter(|checker| checker.settings == *settings);
-    Some(
-        running.unwrap_or_else(|| {
-            Arc::new(EndpointHealthChecker::start(settings.clone(), endpoint.clone(), changes.clone()))
-        }),
-    )
+    if let Some(running) = running {
+        if config.health_check.as_ref() == Some(running.settings()) {
+            return Some(running);
+        }
+        running.supersede();
+    }
+    Some(Arc::new(EndpointHealthChecker::start(config.health_check.clone()?, endpoint.clone(), changes.clone())))
 }

@@ -70,8 +70,12 @@ impl Endpoint {
             }
         }
         match connected {
-            Ok(Ok(connected)) => {
+            Ok(Ok(mut connected)) => {
                 self.health.mark_reachable();
+                if let Some(gone_silent) = self.gone_silent.get() {
+                    let event = gone_silent.clone().notified_owned();
+                    connected.io = connected.io.until(event.map(|()| "the endpoint does not answer its health check"));
+                }
                 Ok(connected)
             }
             Ok(Err(failure)) => {

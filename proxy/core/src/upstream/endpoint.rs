@@ -4,7 +4,7 @@ use std::{
     fmt,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Instant,
@@ -13,6 +13,7 @@ use std::{
 use filters::{PeerLabels, Service, Workload};
 use telemetry::{InternedPeer, PeerLabelsId, Telemetry};
 use tls::SessionCache;
+use tokio::sync::Notify;
 use tokio_rustls::rustls::ClientConfig;
 use xds::{EndpointId, Transport};
 
@@ -31,6 +32,8 @@ pub(crate) struct Endpoint {
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
     pub(crate) health: OutlierState,
+    /// Closes its connections. Only an endpoint with health checks has it, so that no other connection has to poll it.
+    pub(super) gone_silent: OnceLock<Arc<Notify>>,
     /// Whether it has chosen HTTP/1.1 when it was offered HTTP/2, as an Envoy does for multiplexed HTTP/1.1.
     pub(super) declines_http2: AtomicBool,
     /// One for each worker.
@@ -65,6 +68,7 @@ impl Endpoint {
             workload,
             active: AtomicU32::new(0),
             health: OutlierState::new(epoch),
+            gone_silent: OnceLock::new(),
             declines_http2: AtomicBool::new(false),
             pools,
             tls_sessions: SessionCache::default(),

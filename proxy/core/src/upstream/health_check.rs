@@ -3,14 +3,16 @@
 //! - The first check runs immediately and sets the status by itself. Later changes need the threshold of consecutive
 //!   results.
 //! - A check opens its own connection, with the TLS that requests use. Circuit breakers and metrics do not count it.
+//! - An endpoint that answers no check for [`SILENCE_MAX`] loses all its connections, whatever they carry.
+//! - An endpoint that leaves its cluster is checked until its last stream ends. A hung workload often leaves first.
 
 use std::{
-    io,
+    io::{self, ErrorKind},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use agent::{
@@ -23,17 +25,31 @@ use tokio::{
     sync::{Notify, futures::Notified},
     time::{sleep, timeout},
 };
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{CheckMethod, HealthCheckConfig, Transport};
 
-use super::{Endpoint, connector::HttpVersion};
+use super::{ConnectFailure, Endpoint, connector::HttpVersion};
 
-/// Checks an endpoint until it is dropped.
+/// How long an endpoint may answer no check, and still keep its connections. It is gRPC's default keepalive timeout,
+/// which a client cannot rely on behind a proxy that acknowledges its pings.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// Checks an endpoint of a cluster. The cluster drops it when the endpoint leaves.
 #[derive(Debug)]
 pub(super) struct EndpointHealthChecker {
-    pub(super) settings: Arc<HealthCheckConfig>,
-    status: Arc<Mutex<HealthStatus>>,
-    _task: DropGuard,
+    checks: Arc<Checks>,
+    _in_cluster: DropGuard,
+}
+
+/// What a checker shares with its task.
+#[derive(Debug)]
+struct Checks {
+    settings: Arc<HealthCheckConfig>,
+    endpoint: Arc<Endpoint>,
+    changes: Arc<HealthChanges>,
+    gone_silent: Arc<Notify>,
+    status: Mutex<HealthStatus>,
+    is_superseded: AtomicBool,
 }
 
 /// Signals that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
@@ -78,50 +94,112 @@ impl EndpointHealthChecker {
         endpoint: Arc<Endpoint>,
         changes: Arc<HealthChanges>,
     ) -> Self {
-        let status = Arc::new(Mutex::new(HealthStatus::Pending));
-        let supervisor = endpoint.telemetry.supervisor.clone();
-        let task = supervisor.spawn_guarded("endpoint-health-check", {
-            let settings = settings.clone();
-            let status = status.clone();
-            move || check_loop(settings.clone(), endpoint.clone(), status.clone(), changes.clone())
+        let (removed, stop) = (CancellationToken::new(), CancellationToken::new());
+        let tasks = endpoint.telemetry.supervisor.group(stop.clone());
+        let checks = Arc::new(Checks {
+            gone_silent: endpoint.gone_silent.get_or_init(Arc::default).clone(),
+            settings,
+            endpoint,
+            changes,
+            status: Mutex::new(HealthStatus::Pending),
+            is_superseded: AtomicBool::new(false),
         });
-        Self { settings, status, _task: task }
+        let checker = Self { checks: checks.clone(), _in_cluster: removed.clone().drop_guard() };
+        tasks.spawn_restarting("endpoint-health-check", move || {
+            let (checks, removed, stop) = (checks.clone(), removed.clone(), stop.clone());
+            async move {
+                tokio::select! {
+                    () = checks.run() => {}
+                    () = checks.needless(&removed) => stop.cancel(),
+                }
+            }
+        });
+        checker
+    }
+
+    pub(super) fn settings(&self) -> &Arc<HealthCheckConfig> {
+        &self.checks.settings
     }
 
     pub(super) fn status(&self) -> HealthStatus {
-        self.status.lock().clone()
+        self.checks.status.lock().clone()
+    }
+
+    /// Records that the endpoint has other checks now, or none. These checks then close no connection any more.
+    pub(super) fn supersede(&self) {
+        self.checks.is_superseded.store(true, Ordering::Relaxed);
     }
 }
 
-async fn check_loop(
-    settings: Arc<HealthCheckConfig>,
-    endpoint: Arc<Endpoint>,
-    status: Arc<Mutex<HealthStatus>>,
-    changes: Arc<HealthChanges>,
-) {
-    let mut is_healthy = None;
-    let mut streak = ResultStreak::default();
-    loop {
-        // Boxed, so that the task is small while it sleeps.
-        let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, &endpoint))).await;
-        let outcome = outcome.unwrap_or(Err(ProbeFailure::Timeout(settings.timeout)));
-        let passes = outcome.is_ok();
-        if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(&settings, &outcome), passes != is_healthy)) {
-            if is_healthy.is_some() || !passes {
-                let service = &endpoint.service.host;
-                let error = outcome.as_ref().err().map(ToString::to_string);
-                tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
-            }
-            let mut status = status.lock();
-            *status = match outcome {
-                Ok(()) => HealthStatus::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
-                Err(failure) => HealthStatus::Unhealthy(Arc::new(failure)),
-            };
-            // Under the lock, so that a request which sees the status also gets a new picker.
-            changes.notify();
-            is_healthy = Some(passes);
+impl Checks {
+    /// Whether the endpoint has streams that these checks may have to end.
+    fn guards_streams(&self) -> bool {
+        !self.is_superseded.load(Ordering::Relaxed) && self.endpoint.active.load(Ordering::Relaxed) > 0
+    }
+
+    /// Waits until the endpoint has left its cluster, and its last stream has ended.
+    async fn needless(&self, removed: &CancellationToken) {
+        removed.cancelled().await;
+        while self.guards_streams() {
+            sleep(self.settings.interval).await;
         }
-        sleep(settings.interval + settings.jitter.mul_f64(rand::random())).await;
+    }
+
+    async fn run(&self) {
+        let Self { settings, endpoint, .. } = self;
+        let service = &endpoint.service.host;
+        let mut is_healthy = None;
+        let mut streak = ResultStreak::default();
+        let mut silence = Silence::default();
+        loop {
+            let began = tokio::time::Instant::now();
+            // Boxed, so that the task is small while it sleeps.
+            let outcome = timeout(settings.timeout, Box::pin(check(&settings.method, endpoint))).await;
+            let outcome = outcome.unwrap_or(Err(ProbeFailure::Timeout(settings.timeout)));
+            if silence.record(settings, &outcome, began.elapsed()) && self.guards_streams() {
+                tracing::warn!(service, endpoint = %endpoint.address, "closing the connections of a silent endpoint");
+                self.gone_silent.notify_waiters();
+            }
+            let passes = outcome.is_ok();
+            if is_healthy.is_none_or(|is_healthy| streak.reaches(threshold(settings, &outcome), passes != is_healthy)) {
+                if is_healthy.is_some() || !passes {
+                    let error = outcome.as_ref().err().map(ToString::to_string);
+                    tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
+                }
+                let mut status = self.status.lock();
+                *status = match outcome {
+                    Ok(()) => HealthStatus::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
+                    Err(failure) => HealthStatus::Unhealthy(Arc::new(failure)),
+                };
+                // Under the lock, so that a request which sees the status also gets a new picker.
+                self.changes.notify();
+                is_healthy = Some(passes);
+            }
+            sleep(settings.interval + settings.jitter.mul_f64(rand::random())).await;
+        }
+    }
+}
+
+/// The time since the first of consecutive unanswered checks began.
+#[derive(Default)]
+struct Silence(Option<Duration>);
+
+impl Silence {
+    /// Records a check. Returns true if the silence reaches [`SILENCE_MAX`], and then counts anew.
+    fn record(&mut self, settings: &HealthCheckConfig, outcome: &Result<(), ProbeFailure>, took: Duration) -> bool {
+        let is_unanswered = match outcome {
+            Err(ProbeFailure::Timeout(_)) => true,
+            // A refusal comes from a live host, and other errors may be this proxy's own.
+            Err(ProbeFailure::Io(error)) => {
+                matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
+            }
+            _ => false,
+        };
+        // A late timer shows that this proxy is starved, so the check says nothing about the endpoint.
+        let is_on_time = took <= settings.timeout + settings.timeout / 10;
+        let before = self.0.map_or(Duration::ZERO, |silence| silence + settings.interval);
+        self.0 = (is_unanswered && is_on_time).then_some(before + took);
+        self.0.take_if(|silence| *silence >= SILENCE_MAX).is_some()
     }
 }
 
@@ -140,7 +218,11 @@ async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), ProbeFai
     let connected = endpoint
         .connect((!matches!(method, CheckMethod::Tcp { .. })).then_some(version), None)
         .await
-        .map_err(io::Error::other)?;
+        .map_err(|failure| match failure {
+            ConnectFailure::Io(error) => error,
+            ConnectFailure::Timeout => io::Error::new(ErrorKind::TimedOut, failure),
+            _ => io::Error::other(failure),
+        })?;
     let scheme = if let Transport::Origination(_) = endpoint.connector.settings.transport {
         Scheme::HTTPS
     } else {
@@ -148,3 +230,6 @@ async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), ProbeFai
     };
     probe::run(method, connected.io, scheme).await.map(drop)
 }
+
+#[cfg(test)]
+mod tests;
