@@ -174,13 +174,14 @@ async fn an_open_stream_passes_only_the_filters_of_its_own_backend() {
     read_until_closed(&mut streams.websocket).await;
 }
 
+fn with_session(cluster: &str) -> Route {
+    let session = SessionPersistence { name: "x-session".to_owned(), is_header: true, ..Default::default() };
+    let typed_filter_metadata = [(xds::SessionPersistence::NAME.to_owned(), any(&session))].into();
+    Route { metadata: Some(Metadata { typed_filter_metadata, ..Metadata::default() }), ..route_to(cluster) }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_stays_with_a_backend_that_has_its_own_route() {
-    let with_session = |cluster| {
-        let session = SessionPersistence { name: "x-session".to_owned(), is_header: true, ..Default::default() };
-        let typed_filter_metadata = [(xds::SessionPersistence::NAME.to_owned(), any(&session))].into();
-        Route { metadata: Some(Metadata { typed_filter_metadata, ..Metadata::default() }), ..route_to(cluster) }
-    };
     let routes = shares(50, with_session("a"), with_session("b"));
     let fixture = Fixture::with(routes, App::echo("a").await, App::echo("b").await).await;
     let first = get(local(fixture.port), "/", &[]).await.unwrap();
@@ -192,5 +193,24 @@ async fn a_session_stays_with_a_backend_that_has_its_own_route() {
             (200, None),
             "another endpoint begins a new session"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_server_gets_the_session_id_that_it_has_chosen() {
+    let server = |id: &'static str| {
+        App::start(move |request, _| {
+            let status = if request.headers().get("x-session").is_none_or(|sent| sent == id) { 200 } else { 404 };
+            let response = http::Response::builder().status(status).header("x-session", id);
+            Box::pin(async move { response.body(crate::app::full("")).unwrap() })
+        })
+    };
+    let routes = shares(50, with_session("a"), with_session("b"));
+    let fixture = Fixture::with(routes, server("a").await, server("b").await).await;
+    let first = get(local(fixture.port), "/", &[]).await.unwrap();
+    let session = first.headers["x-session"].to_str().unwrap();
+    for _ in 0..30 {
+        let response = get(local(fixture.port), "/", &[("x-session", session)]).await.unwrap();
+        assert_eq!((response.status, response.headers["x-session"].to_str().unwrap()), (200, session));
     }
 }

@@ -112,7 +112,10 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
         forward.stable_cluster().and_then(|name| snapshot.clusters.get(name)?.config.http.hash_policy.as_deref());
     let client = || record.client.unwrap_or(connection.downstream.info.peer_address.ip());
     let (hash, cookie) = policy.and_then(|policy| policy.hash(head, client)).unzip();
-    let session = session_of(&route, head);
+    let session = route.session.as_ref().and_then(|persistence| {
+        persistence.receive(head);
+        persistence.endpoint_of(head, SystemTime::now())
+    });
     let of_session = session.and_then(|key| cluster_of_session(&route, key, snapshot));
     let (cluster_index, entry) = of_session.unwrap_or_else(|| forward.pick_cluster(hash));
     let called = connection.downstream.destination.as_ref();

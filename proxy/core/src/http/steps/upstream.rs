@@ -141,7 +141,7 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
         is_upgrade: exchange.upgrade.is_some(),
     };
     let started = connection.config.filters.envoy_headers.then(Instant::now);
-    let request = (head, mem::replace(body, RequestBody::Empty));
+    let request = (&mut *head, mem::replace(body, RequestBody::Empty));
     let outcome =
         UpstreamRequest::new(cluster, connection.worker, request, &options, &mut record.attempts).send().await;
     record.attempted();
@@ -157,10 +157,8 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
     }
     let headers = &mut response.head.headers;
     headers.extend(cookie.flatten().map(|cookie| (SET_COOKIE, cookie)));
-    if let Some(persistence) =
-        routed.route.session.as_ref().filter(|_| routed.session != Some(record.attempts.session_key))
-    {
-        persistence.begin(record.attempts.session_key, std::time::SystemTime::now(), headers);
+    if let Some(persistence) = &routed.route.session {
+        persistence.respond(head, record.attempts.session_key, std::time::SystemTime::now(), headers);
     }
     if let Some(started) = started {
         headers.insert_number(X_ENVOY_UPSTREAM_SERVICE_TIME, started.elapsed().as_millis());
