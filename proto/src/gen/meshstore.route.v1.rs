@@ -76,6 +76,9 @@ pub struct ForwardedHeaders {
     /// The proxies whose header or PROXY protocol is believed. Empty for any peer, but no earlier hop.
     #[prost(string, repeated, tag = "6")]
     pub trusted_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The endpoint gets a trusted proxy's X-Forwarded-Host as its Host, unless the route rewrites the host.
+    #[prost(bool, tag = "7")]
+    pub uses_forwarded_host: bool,
 }
 /// Checks the certificate of the TLS handshake, and describes it in the ssl-client- headers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

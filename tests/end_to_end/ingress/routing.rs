@@ -89,6 +89,7 @@ async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
         GET vhost.test/ => 200 >host:inner.example >x-forwarded-host:vhost.test
         GET a.test/ x-forwarded-for:6.6.6.6 x-real-ip:6.6.6.6 => 200 >x-hops:127.0.0.1 >x-real-ip:127.0.0.1
         GET a.test/ x-forwarded-host:evil x-forwarded-port:1 => 200 >x-forwarded-host:a.test >x-forwarded-port:PORT
+        GET a.test/ x-forwarded-host:evil => 200 >host:a.test
         GET a.test/ x-forwarded-proto:https => 200 >x-forwarded-proto:http >x-scheme:http
         GET a.test/ x_user:root ssl-client-verify:SUCCESS => 200 >x_user >ssl-client-verify";
     gateway.expect(cases).await;
@@ -96,11 +97,15 @@ async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
     let cases = "
         GET a.test/ x-forwarded-for:6.6.6.6 x-real-ip:7.7.7.7 => 200 >x-hops:6.6.6.6 >x-real-ip:6.6.6.6
         GET a.test/ x-forwarded-host:b.test x-forwarded-proto:https => 200 >x-forwarded-host:b.test >x-scheme:https
+        GET a.test/ x-forwarded-host:b.test,c.test => 200 >host:b.test
+        GET a.test/ x-forwarded-host:a.test@b.test => 200 >host:a.test
+        GET a.test/ x-forwarded-host:vhost.test => 200 >host:vhost.test
+        GET vhost.test/ x-forwarded-host:b.test => 200 >host:inner.example >x-forwarded-host:b.test
         GET a.test/ x_user:ann => 200 >x_user:ann";
     gateway.expect(cases).await;
     gateway.apply(&[&settings("use-forwarded-headers: 'true', proxy-real-ip-cidr: 10.0.0.0/8")]).await;
     gateway.expect("GET a.test/ x-forwarded-for:10.0.0.1 => 200 >x-real-ip:127.0.0.1").await;
-    gateway.expect("GET a.test/ x-forwarded-host:b.test => 200 >x-forwarded-host:a.test").await;
+    gateway.expect("GET a.test/ x-forwarded-host:b.test => 200 >host:a.test >x-forwarded-host:a.test").await;
     gateway.expect("GET a.test/ x-forwarded-proto:https => 200 >x-scheme:http").await;
     gateway.apply(&[&settings("enable-real-ip: 'true', proxy-real-ip-cidr: '10.0.0.0/8,127.0.0.1'")]).await;
     gateway.expect("GET a.test/ x-forwarded-for:1.1.1.1,6.6.6.6,10.0.0.1 => 200 >x-real-ip:6.6.6.6").await;

@@ -49,6 +49,8 @@ pub struct OwnFilters {
     pub keeps_path_spelling: bool,
     /// Whether the proxy reads the whole body of a request before it chooses an endpoint.
     pub buffers_request: bool,
+    /// Whether an endpoint gets the [public authority](crate::PublicAuthority) as its `Host`.
+    pub uses_forwarded_host: bool,
 }
 
 impl OwnFilters {
@@ -64,7 +66,8 @@ impl OwnFilters {
         let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
         let certificate = wire.client_certificate.map(client_certificate::compile);
         let authorizers = wire.external_auth.iter().map(ext_authz::compile_for_route);
-        let mut own = Self::default();
+        let uses_forwarded_host = wire.forwarded_headers.as_ref().is_some_and(|headers| headers.uses_forwarded_host);
+        let mut own = Self { uses_forwarded_host, ..Self::default() };
         own.add(FilterType::RouteCors, (!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
         own.add(FilterType::ForwardedHeaders, wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
         own.add(FilterType::ErrorPages, wire.error_pages.map(error_pages::compile), &[])?;

@@ -19,6 +19,8 @@ pub struct ForwardedHeaders {
     pub real_ip_header: String,
     /// The proxies whose header or PROXY protocol is believed. Without any, the peer is believed, but no earlier hop.
     pub trusted_ranges: Vec<String>,
+    /// Whether the backend gets a trusted proxy's `X-Forwarded-Host` as its `Host`, unless the route rewrites the host.
+    pub uses_forwarded_host: bool,
 }
 
 /// What a client's certificate has to be.

@@ -25,6 +25,7 @@ pub(super) fn forwarded(headers: &ForwardedHeaders) -> wire::ForwardedHeaders {
         allows_underscores: headers.allows_underscores,
         real_ip_header: headers.real_ip_header.clone(),
         trusted_ranges: headers.trusted_ranges.clone(),
+        uses_forwarded_host: headers.uses_forwarded_host,
     }
 }
 

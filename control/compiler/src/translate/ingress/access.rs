@@ -309,6 +309,7 @@ fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeader
     let listener_decides = trusts_proxy && header == "x-forwarded-for" && ranges.is_none();
     ForwardedHeaders {
         port,
+        uses_forwarded_host: trusts_proxy,
         keeps_hops: trusts_proxy && is_on(settings::COMPUTE_FULL_FORWARDED_FOR),
         allows_underscores: is_on(settings::ENABLE_UNDERSCORES_IN_HEADERS),
         real_ip_header: if reads_header && !listener_decides { header } else { String::new() },

@@ -1,6 +1,6 @@
 //! Applies a route's rewrites and header mutations to a request and to its response.
 
-use filters::{Malformed, OriginalPath};
+use filters::{Malformed, OriginalPath, PublicAuthority};
 use message::{
     Headers, RequestHead,
     known::{CONTENT_TYPE, GRPC_TIMEOUT, HOST, X_ENVOY_EXPECTED_RQ_TIMEOUT_MS, X_FORWARDED_HOST},
@@ -37,6 +37,13 @@ pub(in crate::http) fn request(exchange: &mut Exchange) -> Flow<'_> {
     }
     if head.headers.contains(GRPC_TIMEOUT) {
         filters::grpc::timeout::subtract(&mut head.headers, record.started.elapsed());
+    }
+    // A dynamic forward proxy would connect to that host, and the forwarded one must not choose the server.
+    if route.filters.own.as_ref().is_some_and(|own| own.uses_forwarded_host)
+        && routed.cluster.as_ref().is_ok_and(|cluster| cluster.config.dynamic_forward_proxy_family().is_none())
+    {
+        let public = PublicAuthority::of(head).to_owned();
+        head.headers.insert(HOST, public);
     }
     rewrite_host(&mut head.headers, (route, forward, entry), envoy_headers);
     let rewritten = rewrite_path(head, forward, envoy_headers);
