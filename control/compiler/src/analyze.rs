@@ -2,8 +2,10 @@
 //!
 //! - A document that cannot be parsed is an error, and the others are checked without it.
 //! - Every error and warning of `mesh apply` is a message. [`lints`] adds what is valid, but probably not meant.
+//! - Every route that the compiler closes is an error.
 //! - Codes and levels are those of `istioctl analyze`.
 
+mod closed;
 mod conflicts;
 mod ingress;
 mod lints;
@@ -188,6 +190,9 @@ impl AnalysisInput {
     /// The errors, and the warnings.
     fn check(self, trust_domain: Option<TrustDomain>) -> [Vec<Diagnostic>; 2] {
         let Self { snapshot, resources, incomplete } = self;
+        // Only a live mesh has a trust domain of its own, and shows whether it runs on Kubernetes.
+        let is_kubernetes =
+            trust_domain.is_none() || snapshot.iter().any(|stored| stored.resource.is_from_kubernetes());
         let trust_domain = trust_domain.or_else(|| TrustDomain::parse(&snapshot.mesh_config.trust_domain).ok());
         let trust_domain = trust_domain
             .unwrap_or_else(|| TrustDomain::parse(DEFAULT_TRUST_DOMAIN).expect("the default trust domain is valid"));
@@ -200,6 +205,8 @@ impl AnalysisInput {
         }
         let mut warnings = [verdict.unresolved, verdict.warnings].concat();
         ingress::add_verdicts(&mesh, &resources, &verdict.errors, &incomplete, &mut warnings);
+        let moved = Mesh::new(closed::after_move(&mesh.snapshot, &resources, &incomplete, is_kubernetes), None);
+        closed::report([&mesh, &moved], &resources, &mut warnings);
         [verdict.errors, warnings]
     }
 }
@@ -232,7 +239,7 @@ fn level(code: Code) -> Level {
         | Code::UnknownRuleHost => Level::Warning,
         Code::NotFound
         | Code::Invalid
-        | Code::IngressClosed
+        | Code::RouteClosed
         | Code::ClosedByProxy
         | Code::MtlsConflict
         | Code::ConflictingHosts

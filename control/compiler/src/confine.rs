@@ -47,7 +47,7 @@ pub use admission::refusals;
 pub(crate) use clusters::confine_host;
 pub(crate) use host_owners::HostOwners;
 pub(crate) use servers::servers;
-pub(crate) use violations::{closures, violations};
+pub(crate) use violations::{closed_routes, closures, violations};
 
 /// The reason of a host that belongs to another namespace.
 const HOST_NOT_PERMITTED: &str = "HostNotPermitted";

@@ -46,8 +46,8 @@ impl Finding {
     pub fn about(self, id: &Id) -> FieldError {
         let (code, effect) = match (self.closes, self.is_of_block) {
             (false, _) => (Code::IngressDiffers, ""),
-            (true, false) => (Code::IngressClosed, "; requests get status 503"),
-            (true, true) => (Code::IngressClosed, "; the requests that it may apply to get status 503"),
+            (true, false) => (Code::RouteClosed, "; requests get status 503"),
+            (true, true) => (Code::RouteClosed, "; the requests that it may apply to get status 503"),
         };
         FieldError { code: Some(code), ..FieldError::new(id, self.field, self.message + effect, self.suggestion) }
     }

@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ingress_nginx::{Finding, KEY_FIELD, settings};
-use resources::{Code, Diagnostic, FieldError, Id, Kind, ParsedResource, StoredResource};
+use resources::{Code, Diagnostic, FieldError, Kind, ParsedResource, StoredResource};
 
 use super::field_error;
 use crate::{
     mesh::{
         Mesh,
-        gateway_api::{how_to_grant, permit},
         ingress::{Class, Dialect, IngressHost},
         namespace_trust::{is_by_tenant, is_trusted_name},
     },
@@ -47,7 +46,7 @@ pub(super) fn add_verdicts(
                            ingress-nginx closes it; the input has no such ConfigMap, or several";
             }
         }
-        warnings.extend(needed_grants(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
+        warnings.extend(hosts_to_share(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
         if !incomplete.contains(&name) && errors.iter().chain(&*warnings).all(|found| found.resource != name) {
             warnings.push(origin.locate(field_error(Code::IngressUnchanged, &resource.id, "", verdict, "")));
         }
@@ -71,9 +70,9 @@ fn report_keys(class: Class<'_>, config_map: &ParsedResource, warnings: &mut Vec
     }
 }
 
-/// What other namespaces have to allow before an Ingress moves. In ingress-nginx, any namespace may use any host, and
-/// call any Service.
-fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
+/// The hosts that other namespaces have to share before an Ingress moves. In ingress-nginx, any namespace may use any
+/// host.
+fn hosts_to_share<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
     let (id, snapshot) = (stored.id(), &translator.mesh.snapshot);
     let class = match Class::of_ingress(snapshot, stored) {
         // Validation has reported this for a tenant's Ingress that the mesh serves already.
@@ -90,22 +89,5 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
         );
         Some(field_error(Code::IngressDiffers, id, "spec.rules", &message, &owner.how_to_share(&id.namespace)))
     };
-    let url = ingress.annotations.own(settings::AUTH_URL).and_then(|url| url.for_host("host"));
-    let service = url.and_then(|url| match url.host.split('.').collect::<Vec<_>>()[..] {
-        [name, namespace, "svc", ..] => Some(Id::new(Kind::Service, namespace, name)),
-        _ => None,
-    });
-    let ungranted = service.and_then(|service| {
-        let error = permit(snapshot, id, &service).err()?;
-        let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
-        let suggestion = how_to_grant(id, &service);
-        Some(field_error(Code::IngressDiffers, id, settings::AUTH_URL.field(), &message, &suggestion))
-    });
-    translator
-        .ingresses
-        .hosts_of(class, ingress)
-        .iter()
-        .filter_map(|merged| warning(&merged.host))
-        .chain(ungranted)
-        .collect()
+    translator.ingresses.hosts_of(class, ingress).iter().filter_map(|merged| warning(&merged.host)).collect()
 }

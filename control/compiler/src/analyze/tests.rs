@@ -208,6 +208,44 @@ fn the_suggested_grant_lets_an_ingress_use_the_ca_of_another_namespace() {
 }
 
 #[test]
+fn an_ingress_that_will_lack_a_grant_is_an_error() {
+    let auth_url = |host| format!("nginx.ingress.kubernetes.io/auth-url: 'http://{host}/check'");
+    let password = "nginx.ingress.kubernetes.io/auth-type: basic, nginx.ingress.kubernetes.io/auth-secret: absent";
+    let service = |metadata, spec| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Service, metadata: {{{metadata}}}, spec: {{ports: [{{name: http, port: 80}}], {spec}}}}}\n"
+        )
+    };
+    let alias = service("name: web", "type: ExternalName, externalName: auth.sso.svc.cluster.local")
+        + &service("name: auth, namespace: sso", "");
+    let grant = "---\n{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: a, namespace: sso}, \
+                 spec: {from: [{group: networking.k8s.io, kind: Ingress, namespace: default}], to: [{group: '', kind: Service}]}}";
+    for text in [
+        nginx_ingress(&auth_url("auth.sso.svc.cluster.local")),
+        nginx_ingress(&auth_url("auth.sso.svc")),
+        nginx_ingress(&format!("{password}, {}", auth_url("auth.sso.svc"))),
+        nginx_ingress("") + &alias,
+    ] {
+        let messages = analyze(file(&text), "default", None);
+        assert_eq!(codes(&messages), "Error IST9003", "{text}{messages:?}");
+        assert!(messages[0].diagnostic.message.contains("no ReferenceGrant in namespace sso"), "{messages:?}");
+        assert_eq!(codes(&analyze(file(&(text + grant)), "default", None)), "Info IST9001");
+    }
+    let messages = analyze(file(&nginx_ingress(&auth_url("auth.sso.svc"))), "default", None);
+    assert!(messages[0].diagnostic.suggestion.contains("kind: ReferenceGrant"), "{messages:?}");
+}
+
+#[test]
+fn a_closed_route_is_an_error_unless_its_gateway_is_absent() {
+    let route = "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: a, namespace: shop}, \
+                 spec: {parentRefs: [{name: g}], rules: [{backendRefs: [{name: web, namespace: default, port: 80}]}]}}\n";
+    let gateway = "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: g, namespace: shop}, \
+                   spec: {gatewayClassName: istio, listeners: [{name: a, port: 80, protocol: HTTP}]}}\n";
+    assert_eq!(codes(&analyze(file(&[WEB, route, gateway].concat()), "default", None)), "Error IST9003");
+    assert!(!codes(&analyze(file(&[WEB, route].concat()), "default", None)).contains("Error"));
+}
+
+#[test]
 fn a_live_mesh_reports_what_its_proxies_cannot_enforce() {
     let envoy = mesh::ProxyState {
         unenforced: vec!["RateLimit default/strict".to_owned()],

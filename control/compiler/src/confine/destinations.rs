@@ -13,7 +13,7 @@ use super::{Confined, Confinement};
 use crate::{
     mesh::{
         Host,
-        gateway_api::{NOT_PERMITTED, Resolver, permit},
+        gateway_api::{NOT_PERMITTED, Resolver, how_to_grant, permit},
     },
     proxy::NodeType,
 };
@@ -43,14 +43,14 @@ impl Confinement<'_> {
                 Endpoints::Dns { limits, .. } => self.limits(tenant, host).map(|found| _ = limits.get_or_insert(found)),
                 _ => self.check_host(tenant, host, call),
             };
-            checked.map_err(|message| Reason { code: NOT_PERMITTED, ..Reason::new(source.clone(), message) })?;
+            checked.map_err(|reason| Reason { source: source.clone(), ..reason })?;
         }
         Ok(())
     }
 
     /// Checks a host of the service registry. It is looked up as the proxy sees it, because the tenant may have
     /// declared its own host with the same name.
-    fn check_host(self, tenant: &StoredResource, name: &str, call: Call<'_>) -> Result<(), String> {
+    fn check_host(self, tenant: &StoredResource, name: &str, call: Call<'_>) -> Result<(), Reason> {
         let host = self.mesh.registry.find(name, self.namespace).map(|host| &**host);
         self.check_grant(tenant, name, host)?;
         let Some(host) =
@@ -67,26 +67,29 @@ impl Confinement<'_> {
         if is_called && !(host.resolution == Resolution::Passthrough && call.rewrites_host) {
             return Ok(());
         }
-        Err(format!(
+        Err(refusal(format!(
             "the sidecars of other namespaces reach {name} only through a ServiceEntry with endpoints, or an ExternalName"
-        ))
+        )))
     }
 
     /// Checks that the host belongs to the tenant, or that its namespace has granted it. The error does not reveal
     /// whether a Service exists.
-    fn check_grant(self, tenant: &StoredResource, name: &str, host: Option<&Host>) -> Result<(), String> {
+    fn check_grant(self, tenant: &StoredResource, name: &str, host: Option<&Host>) -> Result<(), Reason> {
         let snapshot = &self.mesh.snapshot;
-        let by_name = || Some(Id::new(Kind::Service, snapshot.domain.namespace_of(name)?, name.split('.').next()?));
+        let namespace = snapshot.domain.namespace_of(name).or_else(|| name.strip_suffix(".svc")?.split('.').nth(1));
+        let by_name = || Some(Id::new(Kind::Service, namespace?, name.split('.').next()?));
         let Some(target) = host.map(|host| host.stored.id().clone()).or_else(by_name) else { return Ok(()) };
         if self.is_granted_to_editor(tenant, name, |grant| &grant.hostnames) {
             return Ok(());
         }
-        permit(snapshot, tenant.id(), &target)
-            .map_err(|error| format!("the proxies of other namespaces get this route, and {}", error.message))
+        permit(snapshot, tenant.id(), &target).map_err(|error| Reason {
+            suggestion: how_to_grant(tenant.id(), &target),
+            ..refusal(format!("the proxies of other namespaces get this route, and {}", error.message))
+        })
     }
 
     /// The addresses at which the proxy may call a name from a URL.
-    fn limits(self, tenant: &StoredResource, name: &str) -> Result<AddressLimits, String> {
+    fn limits(self, tenant: &StoredResource, name: &str) -> Result<AddressLimits, Reason> {
         self.check_client(name)?;
         let service = Resolver::of(self.mesh).service_in_url(name);
         self.check_grant(tenant, name, service)?;
@@ -101,9 +104,9 @@ impl Confinement<'_> {
         })
     }
 
-    fn check_client(self, name: &str) -> Result<(), String> {
-        let message = || format!("{} cannot check the addresses of {name}", self.client);
-        self.client.has(Feature::AddressLimits).then_some(()).ok_or_else(message)
+    fn check_client(self, name: &str) -> Result<(), Reason> {
+        let reason = || refusal(format!("{} cannot check the addresses of {name}", self.client));
+        self.client.has(Feature::AddressLimits).then_some(()).ok_or_else(reason)
     }
 
     /// Whether an editor has written the resource, and a grant of its namespace has the host in one of its lists.
@@ -112,4 +115,9 @@ impl Confinement<'_> {
             || self.mesh.snapshot.all_in::<EditorGrant>(&tenant.id().namespace).filter_map(|stored| stored.spec());
         tenant.is_by_editor && grants().flat_map(list).any(|pattern| covers(pattern, name))
     }
+}
+
+/// Why a destination is refused. The caller adds the source.
+fn refusal(message: String) -> Reason {
+    Reason { code: NOT_PERMITTED, message, ..Reason::default() }
 }

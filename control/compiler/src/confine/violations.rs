@@ -68,10 +68,17 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
     distinct(found)
 }
 
-/// Why routes of a resource serve nothing at the built-in proxy. This covers administrators and tenants alike.
+/// Why a resource serves less than it says: its violations that are more than an ignored field, and its closed routes.
 pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mut found = violations(translator, stored);
     found.retain(|reason| reason.code != fields::FIELD_IGNORED);
+    found.extend(closed_routes(translator, stored));
+    distinct(found)
+}
+
+/// Why routes of a resource are closed at the built-in proxy. This covers administrators and tenants alike.
+pub(crate) fn closed_routes<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
+    let mut found = Vec::new();
     for proxy in proxies(translator.mesh, stored) {
         let routes = confined_routes(translator, stored, proxy, &mut Vec::new());
         let of_routes = routes

@@ -60,8 +60,8 @@ pub enum Code {
     IngressUnchanged = 9001,
     /// An Ingress is served, but without one of its settings.
     IngressDiffers = 9002,
-    /// An Ingress responds with status 503, because a setting that may restrict access is not enforced.
-    IngressClosed = 9003,
+    /// A route fails its traffic, for example because a setting that may restrict access is not enforced.
+    RouteClosed = 9003,
     /// The class of an Ingress does not belong to this mesh.
     IngressUnserved = 9004,
     /// A connected proxy cannot enforce a resource, and fails the requests that depend on it.
