@@ -11,7 +11,7 @@ use std::{io, path::PathBuf, slice, sync::Arc};
 use bytes::Bytes;
 use client::mesh::Source;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use lua::{Reply, Script, TlsPeer};
+use lua::{Reply, Script};
 use message::{Headers, RequestHead, ResponseHead};
 use resources::{
     Documents, Typed,
@@ -19,7 +19,7 @@ use resources::{
 };
 use serde_json::Value;
 
-use self::simulation::{Filter, Simulation};
+use self::simulation::{Client, Filter, Simulation};
 use super::{explain::request_line, files, render};
 use crate::{
     document::Output,
@@ -147,17 +147,13 @@ impl TryScriptArgs {
             let (headers, body) = headers_and_body(lines, text);
             Reply { head: ResponseHead { status, reason: None, headers }, body }
         };
-        let has_tls = self.peer.is_some() || self.peer_subject.is_some() || self.sni.is_some();
-        let peer =
-            TlsPeer { subject: self.peer_subject.unwrap_or_default(), uri_sans: self.peer.into_iter().collect() };
         Ok(Simulation {
             request: RequestHead { method, uri, headers, ..RequestHead::default() },
             request_body,
             response: reply(self.response_status, self.response_header, self.response_body),
             call_reply: reply(self.call_status, self.call_header, self.call_body),
             claims: self.claims,
-            server_name: self.sni.unwrap_or_default(),
-            tls_peer: has_tls.then_some(peer),
+            client: Client { server_name: self.sni, subject: self.peer_subject, uri_san: self.peer },
         })
     }
 }

@@ -38,7 +38,8 @@ impl ClientCertificate {
         (&self.chain[0], &self.chain[1..])
     }
 
-    fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
+    /// A part of the leaf, or the default if the leaf cannot be parsed.
+    pub(crate) fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
         X509Certificate::from_der(&self.chain[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
     }
 

@@ -2,8 +2,6 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use lua::TlsPeer;
-
 use crate::ClientCertificate;
 
 /// Which side of the workload a listener is on.
@@ -32,7 +30,7 @@ pub struct ConnectionInfo {
     /// The client's address, or the one that the PROXY protocol names.
     pub peer_address: SocketAddr,
     /// Who has named that address by the PROXY protocol.
-    pub load_balancer: Option<std::net::IpAddr>,
+    pub load_balancer: Option<SocketAddr>,
     /// The proxy's own address, to which the peer connected.
     pub local_address: SocketAddr,
     /// The SPIFFE ID of the peer, verified by mutual TLS.
@@ -57,18 +55,5 @@ impl ConnectionInfo {
             tls: false,
             server_name: None,
         }
-    }
-
-    /// The client's certificate as a script sees it. `None` without TLS.
-    ///
-    /// It has only verified names, because a listener may accept any certificate, and a script cannot verify one.
-    pub fn tls_peer(&self) -> Option<TlsPeer> {
-        let is_of_mesh = self.peer_identity.is_some();
-        let verified = self.certificate.as_ref().filter(|leaf| is_of_mesh || !leaf.principals.is_empty());
-        let peer = verified.map(|leaf| TlsPeer {
-            subject: leaf.subject(),
-            uri_sans: leaf.uri_sans().into_iter().filter(|uri| is_of_mesh || leaf.principals.contains(uri)).collect(),
-        });
-        self.tls.then(|| peer.unwrap_or_default())
     }
 }

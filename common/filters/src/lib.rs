@@ -41,6 +41,7 @@ mod rate_limits;
 mod rbac;
 mod request;
 mod sanitizer;
+mod script_properties;
 mod stream_info;
 mod vary;
 
@@ -80,4 +81,5 @@ pub use rate_limits::{LimitAttribute, RateLimits, bucket_key};
 pub use rbac::{RbacDenial, all_of};
 pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};
 pub use sanitizer::{GatewayHeaders, Sanitizer, WithheldHeaders};
+pub use script_properties::{ScriptProperties, TlsSession};
 pub use stream_info::{HttpInfo, StreamInfo};

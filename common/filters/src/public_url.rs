@@ -61,7 +61,7 @@ impl PublicUrlRules {
         proxied: Option<ProxiedConnection>,
         has_trusted_hops: bool,
     ) {
-        let peer = connection.load_balancer.unwrap_or(connection.peer_address.ip());
+        let peer = connection.load_balancer.unwrap_or(connection.peer_address).ip();
         let is_load_balancer = self.trusted_ranges.is_empty() || self.trusted_ranges.contain(peer);
         let proxied = proxied.filter(|_| is_load_balancer);
         let trusts_headers = has_trusted_hops && is_load_balancer;

@@ -118,12 +118,7 @@ impl StreamInfo {
 
     /// As Envoy names it, for example `HTTP/1.1`.
     pub fn protocol(&self) -> Option<&'static str> {
-        Some(match self.http.as_ref()?.version {
-            Version::HTTP_09 | Version::HTTP_10 => "HTTP/1.0",
-            Version::HTTP_2 => "HTTP/2",
-            Version::HTTP_3 => "HTTP/3",
-            _ => "HTTP/1.1",
-        })
+        Some(protocol_name(self.http.as_ref()?.version))
     }
 
     /// Whether client and server have authenticated each other by mutual TLS.
@@ -145,5 +140,15 @@ impl HttpInfo {
     /// The query string, without the `?`.
     pub fn query(&self) -> Option<&str> {
         self.path.split_once('?').map(|(_, query)| query)
+    }
+}
+
+/// Envoy's name of an HTTP version.
+pub(crate) fn protocol_name(version: Version) -> &'static str {
+    match version {
+        Version::HTTP_09 | Version::HTTP_10 => "HTTP/1.0",
+        Version::HTTP_2 => "HTTP/2",
+        Version::HTTP_3 => "HTTP/3",
+        _ => "HTTP/1.1",
     }
 }

@@ -1,6 +1,6 @@
 //! The state of one run, and the functions by which `prelude.luau` reads and changes that state without waiting.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::SystemTime};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use mlua::{AppDataRefMut, BString, Error, FromLuaMulti, IntoLua, Lua, LuaString,
 use crate::{
     head::{Edits, Head, HeadCopy, Write},
     host::{Limits, LogLevel, Reply, Stream},
-    metadata::Metadata,
+    metadata::{Data, Metadata},
     script::{Script, ScriptError, printable},
 };
 
@@ -94,6 +94,7 @@ pub(crate) fn functions(lua: &Lua) -> Result<Table> {
     let host = Functions { lua, table: lua.create_table()? };
     add_message(&host)?;
     add_stream_info(&host)?;
+    add_time(&host)?;
     add_logging(&host)?;
     host.add("base64Escape", |_, _, text: LuaString| Ok(STANDARD.encode(text.as_bytes())))?;
     Ok(host.table)
@@ -134,10 +135,21 @@ fn add_stream_info(host: &Functions<'_>) -> Result<()> {
     host.add("set", |_, run, (filter, key, value): (String, String, Value)| {
         run.metadata.set(run.script.namespace(), filter, key, &value, run.limits.written_bytes()).map(|()| Value::Nil)
     })?;
-    host.add("requestedServerName", |lua, run, ()| lua.create_string(run.stream.server_name()))?;
-    host.add("has_tls", |_, run, ()| Ok(run.stream.tls_peer().is_some()))?;
-    host.add("subjectPeerCertificate", |_, run, ()| Ok(run.stream.tls_peer().unwrap_or_default().subject))?;
-    host.add("uriSanPeerCertificate", |_, run, ()| Ok(run.stream.tls_peer().unwrap_or_default().uri_sans))
+    host.add("property", |lua, run, method: String| Data::from(&run.stream.property(&method)).into_lua(lua))
+}
+
+/// The argument of both methods is a value of `EnvoyTimestampResolution`.
+fn add_time(host: &Functions<'_>) -> Result<()> {
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    host.add("timestamp", move |_, _, resolution: Option<u8>| match resolution {
+        None | Some(0) => Ok(now().as_millis()),
+        Some(_) => Err(Error::runtime("the resolution of timestamp() must be MILLISECOND")),
+    })?;
+    host.add("timestampString", move |_, _, resolution: Option<u8>| match resolution {
+        None | Some(0) => Ok(now().as_millis().to_string()),
+        Some(1) => Ok(now().as_micros().to_string()),
+        Some(_) => Err(Error::runtime("the resolution of timestampString() must be MILLISECOND or MICROSECOND")),
+    })
 }
 
 fn add_logging(host: &Functions<'_>) -> Result<()> {

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::{
     api::Outcome,
     head::Head,
-    host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target, TlsPeer},
+    host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target},
     metadata::Metadata,
     sandbox::Sandbox,
     script::{Script, ScriptError, check_syntax},
@@ -76,6 +76,9 @@ const EXPRESSIONS: &[&str] = &[
     "h:streamInfo():requestedServerName()",
     "h:streamInfo():downstreamSslConnection():subjectPeerCertificate()",
     "h:streamInfo():downstreamSslConnection():uriSanPeerCertificate()",
+    "h:connection():ssl():parsedSubjectPeerCertificate():commonName()",
+    "h:timestamp(?)",
+    "h:timestampString(?)",
     "h:base64Escape(?)",
     "h:logErr(?)",
     "kept:get(?)",
@@ -180,12 +183,8 @@ impl Stream for RecordingStream {
         Some(&self.claims)
     }
 
-    fn server_name(&self) -> &'static str {
-        "shop.example.com"
-    }
-
-    fn tls_peer(&self) -> Option<TlsPeer> {
-        Some(TlsPeer { subject: "CN=ada".to_owned(), uri_sans: vec!["spiffe://a/b".to_owned()] })
+    fn property(&self, method: &str) -> serde_json::Value {
+        method.into()
     }
 
     fn may_set(&self, name: &HeaderName, _target: Target) -> bool {

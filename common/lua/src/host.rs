@@ -61,11 +61,9 @@ pub trait Stream: Send + Sync {
     /// The claims that an earlier filter has verified.
     fn claims(&self) -> Option<&serde_json::Value>;
 
-    /// The SNI of the client's connection. It is empty if the client has sent none.
-    fn server_name(&self) -> &str;
-
-    /// The client's certificate. `None` for a connection without TLS.
-    fn tls_peer(&self) -> Option<TlsPeer>;
+    /// The result of one of Envoy's methods that read the connection, such as `tlsVersion`. For `ssl`, it is whether
+    /// the connection has TLS.
+    fn property(&self, method: &str) -> serde_json::Value;
 
     /// Whether a script may give this header a value. A call is sent without a header that it may not have. Anywhere
     /// else, such a header raises an error.
@@ -73,15 +71,6 @@ pub trait Stream: Send + Sync {
 
     /// Takes a log entry. The sandbox has bounded the number of entries, and made each a single line of bounded length.
     fn log(&self, level: LogLevel, message: &str);
-}
-
-/// The names in a client's certificate. They are empty if the client has presented none.
-#[derive(Clone, Debug, Default)]
-pub struct TlsPeer {
-    /// In the form of RFC 2253.
-    pub subject: String,
-    /// For a workload of the mesh, its SPIFFE ID.
-    pub uri_sans: Vec<String>,
 }
 
 /// The message in which a script sets a header.

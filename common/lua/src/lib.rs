@@ -25,7 +25,7 @@ mod vm;
 
 pub use api::Outcome;
 pub use head::{Edits, Head};
-pub use host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target, TlsPeer};
+pub use host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target};
 pub use metadata::Metadata;
 pub use sandbox::Sandbox;
 pub use script::{CODE_BYTES_MAX, Script, ScriptError, check_syntax};

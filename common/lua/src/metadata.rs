@@ -26,7 +26,7 @@ pub struct Metadata {
 
 /// A value outside any VM.
 #[derive(Debug)]
-enum Data {
+pub(crate) enum Data {
     Nil,
     Boolean(bool),
     Integer(mlua::Integer),

@@ -61,6 +61,8 @@ function pairs(value)
 	return (type(class) == "table" and rawget(class, "__pairs") or raw_pairs)(value)
 end
 
+EnvoyTimestampResolution = { MILLISECOND = 0, MICROSECOND = 1 }
+
 function print(...)
 	local parts = { ... }
 	for index = 1, select("#", ...) do
@@ -141,14 +143,47 @@ local new_metadata = class("dynamicMetadata", { "set" }, {
 	return raw_pairs(checked(host.metadata()))
 end)
 
-local new_connection = class("downstreamSslConnection", { "subjectPeerCertificate", "uriSanPeerCertificate" }, {})
+local function property(name)
+	return checked(host.property(name))
+end
 
-local new_stream_info = class("streamInfo", { "requestedServerName" }, {
-	dynamicMetadata = new_metadata,
-	downstreamSslConnection = function()
-		return if checked(host.has_tls()) then new_connection() else nil
+-- Adds a method for each of these properties of the stream.
+local function with_properties(methods, names)
+	for _, name in names do
+		methods[name] = function()
+			return property(name)
+		end
+	end
+	return methods
+end
+
+local new_subject = class("parsedSubjectPeerCertificate", {}, with_properties({}, { "commonName", "organizationName" }))
+
+local new_tls = class("downstreamSslConnection", {}, with_properties({
+	parsedSubjectPeerCertificate = function()
+		return if property("peerCertificateValidated") then new_subject() else nil
 	end,
-})
+}, {
+	"tlsVersion", "ciphersuiteId", "ciphersuiteString", "peerCertificatePresented", "peerCertificateValidated",
+	"subjectPeerCertificate", "uriSanPeerCertificate", "dnsSansPeerCertificate", "oidsPeerCertificate",
+	"issuerPeerCertificate", "serialNumberPeerCertificate", "validFromPeerCertificate", "expirationPeerCertificate",
+	"sha256PeerCertificateDigest", "urlEncodedPemEncodedPeerCertificate", "urlEncodedPemEncodedPeerCertificateChain",
+	"subjectLocalCertificate", "uriSanLocalCertificate", "dnsSansLocalCertificate", "oidsLocalCertificate",
+}))
+
+local function tls()
+	return if property("ssl") then new_tls() else nil
+end
+
+local new_connection = class("connection", {}, { ssl = tls })
+
+local new_stream_info = class("streamInfo", {}, with_properties({
+	dynamicMetadata = new_metadata,
+	downstreamSslConnection = tls,
+}, {
+	"protocol", "requestedServerName", "downstreamRemoteAddress", "downstreamDirectRemoteAddress",
+	"downstreamLocalAddress", "downstreamDirectLocalAddress",
+}))
 
 local function read_body(always_wrap)
 	if not is_body_read then
@@ -186,8 +221,11 @@ local function http_call(cluster, headers, request_body, options, asynchronous)
 	return response_headers, response_body
 end
 
-local new_handle = class("handle", { "base64Escape", "logTrace", "logDebug", "logInfo", "logWarn", "logErr", "logCritical" }, {
+local new_handle = class("handle", {
+	"base64Escape", "timestamp", "timestampString", "logTrace", "logDebug", "logInfo", "logWarn", "logErr", "logCritical",
+}, {
 	headers = new_headers,
+	connection = new_connection,
 	streamInfo = new_stream_info,
 	httpCall = http_call,
 	body = read_body,

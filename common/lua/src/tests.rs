@@ -54,6 +54,8 @@ fn a_script_reads_its_request() {
         ("function string.twice(s) return s .. s end print(h:base64Escape(('a'):twice()))", "YWE="),
         ("print(('%s %d %s'):format(nil, 7, true))", "nil 7 true"),
         ("print(os.date('!%F %T %s %%F', 61))", "1970-01-01 00:01:01 61 %F"),
+        ("print(h:streamInfo():protocol(), h:connection():ssl():tlsVersion())", "protocol tlsVersion"),
+        ("print(#tostring(h:timestamp()), #h:timestampString(EnvoyTimestampResolution.MICROSECOND))", "13 16"),
         ("h:logErr('a\\nb@c')", "a\\nb@c"),
     ] {
         let mut fixture = fixture();
@@ -70,7 +72,7 @@ fn the_globals_are_only_those_that_were_reviewed() {
     run(&mut fixture, list).unwrap();
     assert_eq!(
         log(&fixture),
-        "_G _VERSION assert bit32 collectgarbage envoy_on_request error gcinfo getmetatable ipairs math newproxy next os pairs pcall \
+        "EnvoyTimestampResolution _G _VERSION assert bit32 collectgarbage envoy_on_request error gcinfo getmetatable ipairs math newproxy next os pairs pcall \
          print rawequal rawget rawlen rawset select setmetatable string table tonumber tostring type typeof unpack utf8 xpcall|\
          clock date difftime time"
     );

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use filters::{ConnectionInfo, ProxiedConnection, without_port};
+use filters::{ConnectionInfo, ProxiedConnection, TlsSession, without_port};
 use parking_lot::Mutex;
 use telemetry::{InternedPeer, PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
@@ -14,6 +14,8 @@ use types::names::{ClusterName, service_of_host};
 #[derive(Clone, Debug)]
 pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
+    /// Only if the proxy terminates TLS.
+    pub(crate) tls_session: Option<TlsSession>,
     /// Only if a header of the PROXY protocol has named the client.
     pub(crate) proxied: Option<ProxiedConnection>,
     /// Whether the client is a gateway of the mesh.
@@ -34,6 +36,7 @@ impl Downstream {
     pub(crate) fn new(info: ConnectionInfo, labels: InternedPeer) -> Self {
         Self {
             info,
+            tls_session: None,
             proxied: None,
             is_gateway: false,
             multiplexes_http1: false,

@@ -1,13 +1,12 @@
 //! Takes the proxy's part: passes one request and its response through the scripts, and records what they do.
 
-use std::{future::ready, mem, sync::Arc};
+use std::{future::ready, mem, net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
-use filters::Sanitizer;
-use http::{HeaderName, StatusCode, header};
+use filters::{ConnectionInfo, Sanitizer, ScriptProperties};
+use http::{HeaderName, StatusCode, Version, header};
 use lua::{
     Head, Host, HttpCall, Limits, LogLevel, Metadata, Outcome, Reply, Sandbox, Script, ScriptError, Stream, Target,
-    TlsPeer,
 };
 use message::RequestHead;
 use parking_lot::Mutex;
@@ -31,9 +30,15 @@ pub(super) struct Simulation {
     /// The response to each `httpCall`.
     pub(super) call_reply: Reply,
     pub(super) claims: Option<Value>,
-    /// The SNI, or empty.
-    pub(super) server_name: String,
-    pub(super) tls_peer: Option<TlsPeer>,
+    pub(super) client: Client,
+}
+
+/// A client on the loopback interface. It uses TLS if it has any of these names.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) server_name: Option<String>,
+    pub(super) subject: Option<String>,
+    pub(super) uri_san: Option<String>,
 }
 
 impl Simulation {
@@ -66,7 +71,7 @@ impl Simulation {
     }
 
     fn head(&self, on: Direction) -> Head<'_> {
-        let scheme = if self.server_name.is_empty() { "http" } else { "https" };
+        let scheme = if self.client.server_name.is_none() { "http" } else { "https" };
         match on {
             Direction::Request => Head::Request { head: &self.request, scheme },
             Direction::Response => Head::Response(&self.response.head),
@@ -79,8 +84,7 @@ impl Simulation {
             body: if is_request { self.request_body.clone() } else { self.response.body.clone() },
             call_reply: self.call_reply.clone(),
             claims: if is_request && filter.is_before_jwt { None } else { self.claims.clone() },
-            server_name: self.server_name.clone(),
-            tls_peer: self.tls_peer.clone(),
+            client: self.client.clone(),
             actions: Mutex::default(),
         }
     }
@@ -108,8 +112,7 @@ struct Recorder {
     body: Bytes,
     call_reply: Reply,
     claims: Option<Value>,
-    server_name: String,
-    tls_peer: Option<TlsPeer>,
+    client: Client,
     actions: Mutex<Vec<Action>>,
 }
 
@@ -118,12 +121,22 @@ impl Stream for Recorder {
         self.claims.as_ref()
     }
 
-    fn server_name(&self) -> &str {
-        &self.server_name
-    }
-
-    fn tls_peer(&self) -> Option<TlsPeer> {
-        self.tls_peer.clone()
+    fn property(&self, method: &str) -> Value {
+        let Client { server_name, subject, uri_san } = &self.client;
+        let has_certificate = subject.is_some() || uri_san.is_some();
+        let connection = ConnectionInfo {
+            tls: has_certificate || server_name.is_some(),
+            server_name: server_name.as_deref().map(Into::into),
+            ..ConnectionInfo::plaintext((Ipv4Addr::LOCALHOST, 50_000).into(), (Ipv4Addr::LOCALHOST, 80).into())
+        };
+        let properties =
+            ScriptProperties { connection: &connection, session: None, version: Version::HTTP_11, client: None };
+        match method {
+            "peerCertificatePresented" | "peerCertificateValidated" => has_certificate.into(),
+            "subjectPeerCertificate" => subject.as_deref().unwrap_or_default().into(),
+            "uriSanPeerCertificate" => uri_san.as_slice().into(),
+            _ => properties.get(method),
+        }
     }
 
     fn may_set(&self, name: &HeaderName, target: Target) -> bool {

@@ -14,7 +14,7 @@ use std::{
 use agent::{LocalUsers, UserRejected, node_agent::NodeAgent};
 use arc_swap::ArcSwap;
 use codecs::{Io, TlsSocket};
-use filters::{ClientCertificate, ConnectionInfo, Direction, PeerLabels};
+use filters::{ClientCertificate, ConnectionInfo, Direction, PeerLabels, TlsSession};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, OptionFuture},
@@ -243,7 +243,9 @@ impl AcceptLoop {
             .and_then(|state| Some(state.destination(&self.shared, state.original_dst(&stream)?)));
         // Boxed, because a bypassed connection keeps this future until it closes.
         let secured = Box::pin(self.tls_handshake(&generation, &chain, stream)).await?;
-        let Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }) = secured else {
+        let Some(SecuredConnection { io, tls_session, identity, certificate, binding, server_name, metadata }) =
+            secured
+        else {
             return Ok(None);
         };
         if self.removed.is_cancelled() {
@@ -257,6 +259,7 @@ impl AcceptLoop {
             slot.mark_authenticated();
         }
         let mut downstream = Downstream {
+            tls_session,
             proxied,
             destination,
             ..self.downstream((address, local), &io, identity.as_ref(), server_name)
@@ -408,6 +411,7 @@ impl AcceptLoop {
             let io = Io::Plain(stream);
             return Ok(Some(SecuredConnection {
                 io,
+                tls_session: None,
                 identity: None,
                 certificate: None,
                 binding: None,
@@ -424,7 +428,7 @@ impl AcceptLoop {
         if !is_in_mesh {
             self.count_edge_handshake(handshake.as_ref().err());
         }
-        let mut stream = handshake?;
+        let (mut stream, tls_session) = handshake?;
         let (_, session) = stream.get_ref();
         let presented = session.peer_certificates();
         let svid = presented.filter(|_| is_in_mesh).map(tls::PeerSvid::of_handshake).transpose()?;
@@ -450,7 +454,7 @@ impl AcceptLoop {
             None
         };
         let io = Io::Tls(Box::new(Revocable::new(TlsSocket::new(stream), None)));
-        Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }))
+        Ok(Some(SecuredConnection { io, tls_session, identity, certificate, binding, server_name, metadata }))
     }
 
     fn count_edge_handshake(&self, failure: Option<&io::Error>) {
@@ -491,7 +495,7 @@ impl AcceptLoop {
                     .peer_addr()
                     .ok()
                     .and_then(|peer| peer.as_socket())
-                    .map_or([0; 4].into(), |peer| peer.ip().to_canonical())
+                    .map_or(([0; 4], 0).into(), |peer| (peer.ip().to_canonical(), peer.port()).into())
             }),
             local_address: addresses.1,
             peer_identity: identity.map(|identity| identity.to_string().into()),
@@ -529,6 +533,7 @@ async fn serve(establish: BoxFuture<'_, Result<Option<Established<'_>>, CloseRea
 /// A connection after its TLS handshake, if there was one.
 struct SecuredConnection<'a> {
     io: Io,
+    tls_session: Option<TlsSession>,
     identity: Option<SpiffeId>,
     /// The client's, if the handshake has verified it.
     certificate: Option<PeerCertificate>,

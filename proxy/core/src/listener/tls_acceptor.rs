@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use codecs::ReadAhead;
-use filters::ClientCertificate;
+use filters::{ClientCertificate, TlsSession};
 use telemetry::peer_metadata;
 use tls::{ClientAuth, SessionCache};
 use tokio::net::TcpStream;
@@ -86,7 +86,11 @@ impl TlsServer {
 
     /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol
     /// rejects the clients that offer only others.
-    pub(super) async fn accept(&self, stream: TcpStream, shared: &ProxyShared) -> io::Result<TlsStream<ReadAhead>> {
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+        shared: &ProxyShared,
+    ) -> io::Result<(TlsStream<ReadAhead>, Option<TlsSession>)> {
         // The callbacks of rustls cannot wait for a file. They fail the handshake if they lack its content.
         for files in &self.files {
             // Boxed, so that the future of every connection does not grow by it.
@@ -105,9 +109,16 @@ impl TlsServer {
             }
             other => other.unwrap_or(&self.config).clone(),
         };
+        // A connection of rustls does not tell which certificate it has presented.
+        let certificate = config.cert_resolver.resolve(start.client_hello());
         let mut accepted = start.into_stream(config).await?;
         accepted.get_mut().0.ignores_reset_on_write = false;
-        Ok(accepted)
+        let (_, connection) = accepted.get_ref();
+        let session = certificate.and_then(|certificate| {
+            let cipher_suite = connection.negotiated_cipher_suite()?.suite();
+            Some(TlsSession { version: connection.protocol_version()?, cipher_suite, certificate })
+        });
+        Ok((accepted, session))
     }
 
     /// The CAs and CRLs of clients outside the mesh, if they are in files.

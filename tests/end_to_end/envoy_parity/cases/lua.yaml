@@ -68,6 +68,26 @@ requests:
 - gateway:7443 GET https://lua.test/tls => 200 >x-result:https|lua.test||
 - gateway:7443 GET https://lua.test/tls cert:bob
   => 200 >x-result:https|lua.test|O=Partner,CN=bob|spiffe://partner.test/bob
+- gateway GET lua.test/protocol => 200 >x-result:HTTP/1.1|nil x-result:HTTP/1.1|nil
+- gateway GET lua.test/protocol http:2 => 200 >x-result:HTTP/2|nil x-result:HTTP/2|nil
+- GET lua.test/protocol => 200 >x-result:HTTP/1.1|nil
+- gateway GET lua.test/addresses => 200 >x-result:127.0.0.1|127.0.0.1|true|true|false
+- gateway GET lua.test/addresses x-forwarded-for:10.1.2.3 => 200 >x-result:127.0.0.1|127.0.0.1|true|true|false
+- GET lua.test/remote x-forwarded-for:10.1.2.3 => 200 >x-result:10.1.2.3:0
+- gateway:7443 GET https://lua.test/session cipher:TLS13_AES_128
+  => 200 >x-result:TLSv1.3|0x1301|TLS_AES_128_GCM_SHA256
+- gateway:7443 GET https://lua.test/session tls:1.2 cipher:AES_128
+  => 200 >x-result:TLSv1.2|0xc02b|ECDHE-ECDSA-AES128-GCM-SHA256
+- gateway:7443 GET https://lua.test/own => 200 >x-result:O=Partner,CN=shop||shop.test,shop.tls.localhost|2.5.29.17
+- gateway:7443 GET https://lua.test/peer => 200 >x-result:false|false|||||0|0
+- gateway:7443 GET https://lua.test/peer cert:bob
+  => 200 >x-result:true|true|O=Partner,CN=ca|626f62|bob.test,bob.tls.localhost|2.5.29.17|157766400|67090118400
+- gateway:7443 GET https://lua.test/subject => 200 >x-result:nil
+- gateway:7443 GET https://lua.test/subject cert:bob => 200 >x-result:bob|Partner
+- gateway:7443 GET https://lua.test/encoded => 200 >x-result:||
+# The certificates differ in each run, so this case only compares the two proxies.
+- gateway:7443 GET https://lua.test/encoded cert:bob => 200 v2
+- gateway GET lua.test/time => 200 >x-result:true|true|13|13|16|false
 - gateway GET lua.test/base64 => 200 >x-result:|YQ==|AP/+
 - gateway GET lua.test/log => 200 >x-result:logged
 # Phases and priorities
@@ -197,6 +217,45 @@ spec:
         if not tls then return headers:get(":scheme"), name end
         return headers:get(":scheme"), name, tls:subjectPeerCertificate(), table.concat(tls:uriSanPeerCertificate())
       end
+      function both.protocol(handle) return handle:streamInfo():protocol(), (handle:connection():ssl()) end
+      function request.remote(handle) return handle:streamInfo():downstreamRemoteAddress() end
+      function request.addresses(handle)
+        local info = handle:streamInfo()
+        local remote, own = info:downstreamRemoteAddress(), info:downstreamLocalAddress()
+        return remote:match("^(.*):[1-9]%d*$"), own:match("^(.*):[1-9]%d*$"),
+          remote == info:downstreamDirectRemoteAddress(), own == info:downstreamDirectLocalAddress(), remote == own
+      end
+      function request.session(handle)
+        local tls = handle:connection():ssl()
+        return tls:tlsVersion(), tls:ciphersuiteId(), tls:ciphersuiteString()
+      end
+      function request.own(handle)
+        local tls = handle:connection():ssl()
+        return tls:subjectLocalCertificate(), table.concat(tls:uriSanLocalCertificate(), ","),
+          table.concat(tls:dnsSansLocalCertificate(), ","), table.concat(tls:oidsLocalCertificate(), ",")
+      end
+      function request.peer(handle)
+        local tls = handle:connection():ssl()
+        return tls:peerCertificatePresented(), tls:peerCertificateValidated(), tls:issuerPeerCertificate(),
+          tls:serialNumberPeerCertificate(), table.concat(tls:dnsSansPeerCertificate(), ","),
+          table.concat(tls:oidsPeerCertificate(), ","), tls:validFromPeerCertificate(), tls:expirationPeerCertificate()
+      end
+      function request.subject(handle)
+        local subject = handle:connection():ssl():parsedSubjectPeerCertificate()
+        if not subject then return nil end
+        return subject:commonName(), table.concat(subject:organizationName(), ",")
+      end
+      function request.encoded(handle)
+        local tls = handle:connection():ssl()
+        return tls:sha256PeerCertificateDigest(), tls:urlEncodedPemEncodedPeerCertificate(),
+          tls:urlEncodedPemEncodedPeerCertificateChain()
+      end
+      function request.time(handle)
+        local milli, micro = EnvoyTimestampResolution.MILLISECOND, EnvoyTimestampResolution.MICROSECOND
+        local function is_now(time) return math.abs(time / 1000 - os.time()) < 60 end
+        return is_now(handle:timestamp()), is_now(handle:timestamp(milli)), #handle:timestampString(),
+          #handle:timestampString(milli), #handle:timestampString(micro), (pcall(handle.timestamp, handle, micro))
+      end
       function request.base64(handle)
         return handle:base64Escape(""), handle:base64Escape("a"), handle:base64Escape("\0\255\254")
       end
@@ -209,7 +268,7 @@ spec:
 
       function request.fail(_, headers) return headers:get("x-missing"):lower() end
       function response.late(handle) handle:respond({[":status"] = "200"}) end
-      function request.unsupported(handle) return handle:streamInfo():protocol() end
+      function request.unsupported(handle) return handle:streamInfo():virtualClusterName() end
 
       local function report(handle, ...)
         local results = {}

@@ -36,7 +36,7 @@ pub(super) fn real_ip(wire: &wire::ForwardedHeaders) -> Option<Result<Arc<dyn Ht
 impl HttpFilter for RealIp {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let peer = request.connection.peer_address.ip();
-        let direct = request.connection.load_balancer.unwrap_or(peer);
+        let direct = request.connection.load_balancer.map_or(peer, |address| address.ip());
         let mut client = direct;
         if self.trusted.is_empty() || self.trusted.contain(direct) {
             client = peer;

@@ -99,7 +99,7 @@ fn source(script: &Script) -> String {
 
 /// Runs a script for the response, or for the request if there is no response.
 async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mut Response>) -> Result<Outcome, Stop> {
-    let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
+    let Exchange { connection, head: request, body, interim, hops, scripts, record, .. } = exchange;
     let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
     let ScriptState { called, metadata, reserved, tokens, .. } = &mut **scripts.get_or_insert_default();
     if called.is_empty() {
@@ -109,7 +109,13 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
         return Ok(Outcome::default());
     }
     let claims = claims.map(|claims| claims.0.clone());
-    let stream = Arc::new(ScriptStream { connection: connection.clone(), script: script.clone(), claims });
+    let stream = Arc::new(ScriptStream {
+        connection: connection.clone(),
+        script: script.clone(),
+        claims,
+        version: record.client_version,
+        client: record.client,
+    });
     let to = ResponseContext { method: request.method.clone(), version: request.version };
     let (head, body) = match (response, body) {
         (Some(Response { head, body, .. }), _) => {

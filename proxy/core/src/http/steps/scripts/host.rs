@@ -1,11 +1,12 @@
 //! What a running script gets from the proxy: facts about its stream, the body of its message, calls and the log.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
-use http::HeaderName;
+use filters::ScriptProperties;
+use http::{HeaderName, Version};
 use http_body::Body;
-use lua::{Host, HttpCall, LogLevel, Reply, Script, Stream, Target, TlsPeer};
+use lua::{Host, HttpCall, LogLevel, Reply, Script, Stream, Target};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -22,6 +23,10 @@ pub(super) struct ScriptStream {
     pub(super) connection: Arc<HttpConnection>,
     pub(super) script: Arc<Script>,
     pub(super) claims: Option<Arc<Value>>,
+    /// The HTTP version of the request as it has arrived.
+    pub(super) version: Version,
+    /// The client's address, which a trusted proxy may have forwarded.
+    pub(super) client: Option<IpAddr>,
 }
 
 impl Stream for ScriptStream {
@@ -29,12 +34,12 @@ impl Stream for ScriptStream {
         self.claims.as_deref()
     }
 
-    fn server_name(&self) -> &str {
-        self.connection.downstream.info.server_name.as_deref().unwrap_or_default()
-    }
-
-    fn tls_peer(&self) -> Option<TlsPeer> {
-        self.connection.downstream.info.tls_peer()
+    fn property(&self, method: &str) -> Value {
+        let downstream = &self.connection.downstream;
+        // Such a sidecar uses HTTP/2 only to carry the HTTP/1.1 requests of its workload.
+        let version = if downstream.multiplexes_http1 { Version::HTTP_11 } else { self.version };
+        let session = downstream.tls_session.as_ref();
+        ScriptProperties { connection: &downstream.info, session, version, client: self.client }.get(method)
     }
 
     fn may_set(&self, name: &HeaderName, target: Target) -> bool {
