@@ -147,6 +147,19 @@ async fn a_stream_with_a_token_from_a_cookie_stays_open_until_a_policy_denies_it
     tokio::time::timeout(WAIT_TIMEOUT, closed).await.expect("the denied stream is closed");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_stream_through_a_script_until_it_responds() {
+    let workload = Workload::start("chunks.yaml", &[]).await;
+    workload.wait_for("/ready", 204).await;
+    let mut stream = BufReader::new(TcpStream::connect(workload.inbound).await.unwrap());
+    stream.write_all(b"POST / HTTP/1.1\r\nhost: web\r\ntransfer-encoding: chunked\r\n\r\n").await.unwrap();
+    for _ in 0..3 {
+        assert!(echoes(&mut stream).await);
+    }
+    stream.write_all(b"1\r\n!\r\n").await.unwrap();
+    assert!(!echoes(&mut stream).await);
+}
+
 /// Sends one chunk of a request's body. Returns whether it comes back before the connection closes.
 async fn echoes(stream: &mut BufReader<TcpStream>) -> bool {
     let round_trip = async {

@@ -7,36 +7,25 @@ use bytes::Bytes;
 use mlua::{AppDataRefMut, BString, Error, FromLuaMulti, IntoLua, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::{
-    head::{Edits, Head, HeadCopy, Write},
-    host::{Limits, LogLevel, Reply, Stream},
+    head::{Head, HeadCopy, Write},
+    host::{Limits, LogLevel, Stream},
     metadata::{Data, Metadata},
     script::{Script, ScriptError, printable},
 };
 
-/// Further log entries of a run are dropped.
+/// Further log entries of a run, or of one of its chunks, are dropped.
 const LOG_ENTRIES_MAX: usize = 100;
 const LOG_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// What a run that has succeeded wants to happen.
-#[derive(Debug, Default)]
-pub struct Outcome {
-    /// The changes to the message's head.
-    pub edits: Edits,
-    /// The new body, if the script has called `setBytes`. The caller has to adapt the framing.
-    pub body: Option<Bytes>,
-    /// The response, if the script has called `respond`. Only a run for a request can do that.
-    pub reply: Option<Reply>,
-    /// Whether the script has read a pseudo-header, so that it may have allowed the request because of its target.
-    pub has_read_target: bool,
-}
-
 /// It is the application data of a VM while the run lasts.
 pub(crate) struct RunState {
-    script: Arc<Script>,
+    pub(crate) script: Arc<Script>,
     pub(crate) limits: Limits,
     pub(crate) stream: Arc<dyn Stream>,
     pub(crate) head: HeadCopy,
-    body: Option<Bytes>,
+    /// What `setBytes` has put in place of the body, or of the current chunk.
+    pub(crate) body: Option<Bytes>,
+    chunk_bytes: usize,
     metadata: Metadata,
     log_entries: usize,
     pub(crate) calls: usize,
@@ -50,24 +39,28 @@ impl RunState {
         stream: Arc<dyn Stream>,
         metadata: Metadata,
     ) -> Self {
-        Self { script, limits, stream, head: HeadCopy::new(head), body: None, metadata, log_entries: 0, calls: 0 }
+        Self {
+            script,
+            limits,
+            stream,
+            head: HeadCopy::new(head),
+            body: None,
+            chunk_bytes: 0,
+            metadata,
+            log_entries: 0,
+            calls: 0,
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.head.bytes() + self.body.as_ref().map_or(0, Bytes::len) + self.metadata.bytes()
     }
 
-    /// `original` is the head that the run has begun with. `metadata` gets the entries that the script has set.
-    pub(crate) fn finish(
-        self,
-        original: Head<'_>,
-        reply: Option<Reply>,
-        metadata: &mut Metadata,
-    ) -> std::result::Result<Outcome, ScriptError> {
-        let has_read_target = self.head.has_read_pseudo;
-        let edits = self.head.edits(original)?;
-        *metadata = self.metadata;
-        Ok(Outcome { edits, body: self.body, reply, has_read_target })
+    /// Each chunk has limits of its own, so that no stream fails because it is long.
+    pub(crate) fn begin_chunk(&mut self, bytes: usize) {
+        self.chunk_bytes = bytes;
+        self.log_entries = 0;
+        self.calls = 0;
     }
 
     /// Copies a body out of the VM.
@@ -115,14 +108,15 @@ fn add_message(host: &Functions<'_>) -> Result<()> {
             run.head.write(write, &name.as_bytes(), &value.as_bytes(), &*run.stream).map(|()| Value::Nil)
         })?;
     }
-    host.add("remove", |_, run, name: LuaString| {
-        run.head.remove(&name.as_bytes());
-        Ok(Value::Nil)
-    })?;
+    host.add("remove", |_, run, name: LuaString| run.head.remove(&name.as_bytes()).map(|()| Value::Nil))?;
     host.add("all_headers", |_, run, ()| Ok(run.head.names_and_values()))?;
     host.add("set_body", |_, run, text: LuaString| {
         let body = run.copy_body(Some(&text))?;
-        run.head.set_content_length(body.len())?;
+        if !run.head.is_forwarded {
+            run.head.set_content_length(body.len())?;
+        } else if run.head.keeps_length() && body.len() != run.chunk_bytes {
+            return Err(Error::runtime("to change the size of a chunk, remove content-length before bodyChunks()"));
+        }
         run.body = Some(body);
         Ok(text)
     })

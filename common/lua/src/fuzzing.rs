@@ -15,13 +15,14 @@ use message::{Headers, RequestHead, ResponseHead};
 use parking_lot::Mutex;
 
 use crate::{
-    api::Outcome,
     head::Head,
     host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target},
     metadata::Metadata,
-    sandbox::Sandbox,
+    sandbox::{Outcome, Sandbox, SuspendedRun},
     script::{Script, ScriptError, check_syntax},
 };
+
+const BODY: &[u8] = b"hello\xff";
 
 /// Each `?` becomes an expression, and each `$` a string of arbitrary bytes.
 const EXPRESSIONS: &[&str] = &[
@@ -164,13 +165,32 @@ impl Fixture {
         Self { sandbox: Sandbox::new(limits), stream, host: RecordingHost::default(), metadata: Metadata::default() }
     }
 
+    /// Runs a script to its end. The body is one chunk.
     pub(crate) fn run(&mut self, script: &Arc<Script>, head: Head<'_>) -> Result<Outcome, ScriptError> {
-        let run = self.sandbox.run(script, head, self.stream.clone(), &mut self.metadata, &mut self.host);
-        let Poll::Ready(result) = pin!(run).poll(&mut Context::from_waker(Waker::noop())) else {
-            unreachable!("the host never waits")
-        };
-        result
+        let mut begun = self.begin(script, head)?;
+        let Some(run) = begun.suspended.take() else { return Ok(begun) };
+        Ok(Outcome { edits: begun.edits, ..self.resume(run, BODY, true)? })
     }
+
+    pub(crate) fn begin(&mut self, script: &Arc<Script>, head: Head<'_>) -> Result<Outcome, ScriptError> {
+        without_waiting(self.sandbox.run(script, head, self.stream.clone(), &self.metadata, &mut self.host))
+    }
+
+    pub(crate) fn resume(
+        &mut self,
+        run: Box<SuspendedRun>,
+        chunk: &[u8],
+        is_last: bool,
+    ) -> Result<Outcome, ScriptError> {
+        without_waiting(self.sandbox.resume(run, Bytes::copy_from_slice(chunk), is_last, &mut self.host))
+    }
+}
+
+fn without_waiting<T>(run: impl Future<Output = T>) -> T {
+    let Poll::Ready(result) = pin!(run).poll(&mut Context::from_waker(Waker::noop())) else {
+        unreachable!("the host never waits")
+    };
+    result
 }
 
 pub(crate) struct RecordingStream {
@@ -206,8 +226,12 @@ pub(crate) struct RecordingHost {
 impl Host for RecordingHost {
     type Error = ScriptError;
 
+    fn has_body(&self) -> bool {
+        true
+    }
+
     fn read_body(&mut self) -> impl Future<Output = Result<Option<Bytes>, ScriptError>> + Send {
-        ready(Ok(Some(Bytes::from_static(b"hello\xff"))))
+        ready(Ok(Some(Bytes::from_static(BODY))))
     }
 
     fn call(&mut self, call: HttpCall) -> impl Future<Output = Result<Option<Reply>, String>> + Send {

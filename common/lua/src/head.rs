@@ -155,12 +155,17 @@ pub(crate) enum Write {
 }
 
 /// A head that a script reads and writes.
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent of each other")]
 pub(crate) struct HeadCopy {
     pub(crate) target: Target,
     pseudo: Vec<Pseudo>,
     /// The pseudo-headers of a tunnel say how the bytes after the head are framed, so they cannot change.
     is_tunnel: bool,
     pub(crate) has_read_pseudo: bool,
+    /// Whether the script has written or removed `content-length`.
+    has_written_length: bool,
+    /// The head is on its way, while the script reads the chunks of the body.
+    pub(crate) is_forwarded: bool,
     headers: Headers,
     /// The headers that the script has written or removed.
     touched: Vec<HeaderName>,
@@ -204,6 +209,8 @@ impl HeadCopy {
             pseudo,
             is_tunnel: false,
             has_read_pseudo: false,
+            has_written_length: false,
+            is_forwarded: false,
             headers: Headers::default(),
             touched: Vec::new(),
             written_bytes: 0,
@@ -245,6 +252,7 @@ impl HeadCopy {
     }
 
     pub(crate) fn write(&mut self, write: Write, name: &[u8], value: &[u8], stream: &dyn Stream) -> Result<()> {
+        self.check_writable()?;
         self.count(name.len() + value.len())?;
         if let Some(index) = self.find_pseudo(name) {
             return self.write_pseudo(index, value);
@@ -286,7 +294,8 @@ impl HeadCopy {
         Ok(())
     }
 
-    pub(crate) fn remove(&mut self, name: &[u8]) {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<()> {
+        self.check_writable()?;
         if let Some(index) = self.find_pseudo(name) {
             self.pseudo[index].value = None;
         } else if let Ok(name) = HeaderName::from_bytes(name) {
@@ -297,6 +306,19 @@ impl HeadCopy {
                 self.touch(name);
             }
         }
+        Ok(())
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        if self.is_forwarded {
+            return Err(Error::runtime("bodyChunks() has forwarded the headers: change them before, or use body()"));
+        }
+        Ok(())
+    }
+
+    /// Whether the head declares the body's length, and the script has left that header alone.
+    pub(crate) fn keeps_length(&self) -> bool {
+        self.headers.contains(known::CONTENT_LENGTH) && !self.has_written_length
     }
 
     /// Removes the client's other spellings of a request header, because many servers read `x_user` as `x-user`.
@@ -335,13 +357,14 @@ impl HeadCopy {
     }
 
     fn touch(&mut self, name: HeaderName) {
+        self.has_written_length |= name == http::header::CONTENT_LENGTH;
         if !is_owned_by_proxy(&name) && !self.touched.contains(&name) {
             self.touched.push(name);
         }
     }
 
     /// The differences from `original`. It fails if a pseudo-header is missing or invalid.
-    pub(crate) fn edits(self, original: Head<'_>) -> Result<Edits> {
+    pub(crate) fn edits(&self, original: Head<'_>) -> Result<Edits> {
         let mut edits = Edits::default();
         for Pseudo { name, original, value } in &self.pseudo {
             match value {
@@ -350,10 +373,10 @@ impl HeadCopy {
                 _ => {}
             }
         }
-        for name in self.touched {
-            if self.headers.get_all(&name).ne(original.headers().get_all(&name)) {
-                let values = self.headers.get_all(&name).map(<[u8]>::to_vec).collect();
-                edits.headers.push((name, values));
+        for name in &self.touched {
+            if self.headers.get_all(name).ne(original.headers().get_all(name)) {
+                let values = self.headers.get_all(name).map(<[u8]>::to_vec).collect();
+                edits.headers.push((name.clone(), values));
             }
         }
         Ok(edits)

@@ -11,7 +11,7 @@ use crate::script::ScriptError;
 /// What the scripts of one sandbox may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The CPU time of one run. The time that a run waits does not count.
+    /// The CPU time of one run, which begins anew with each chunk of `bodyChunks()`. Waiting does not count.
     pub cpu_time: Duration,
     /// The heap of one VM, with its globals and its garbage.
     pub memory_bytes: usize,
@@ -38,6 +38,9 @@ impl Limits {
 pub trait Host: Send {
     /// Why a run fails.
     type Error: From<ScriptError>;
+
+    /// Whether a body follows the head, so that `bodyChunks()` has to wait.
+    fn has_body(&self) -> bool;
 
     /// Reads the whole body, at most once in a run. `None` if the message has no body.
     /// An error ends the run, and the script cannot catch it.

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
+use parking_lot::Mutex;
 
 /// The filter name and the key of the claims. Source: Istio's `payload_in_metadata`.
 const CLAIMS_FILTER: &str = "envoy.filters.http.jwt_authn";
@@ -17,10 +18,15 @@ const DEPTH_MAX: usize = 32;
 const VALUE_BYTES: usize = 128;
 
 /// What the scripts of one request have stored. It lasts from the request to its response.
+///
+/// Its clones share the entries, because a run that reads chunks continues while later scripts run.
 #[derive(Clone, Debug, Default)]
-pub struct Metadata {
-    /// By namespace, filter name and key.
-    entries: BTreeMap<(String, String, String), Arc<Data>>,
+pub struct Metadata(Arc<Mutex<Entries>>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    /// Each value with its size, by namespace, filter name and key.
+    values: BTreeMap<(String, String, String), (Data, usize)>,
     bytes: usize,
 }
 
@@ -36,13 +42,13 @@ pub(crate) enum Data {
 }
 
 impl Metadata {
-    /// An upper bound of its size. A value that was replaced still counts.
+    /// An upper bound of its size.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.0.lock().bytes
     }
 
     pub(crate) fn set(
-        &mut self,
+        &self,
         namespace: &str,
         filter: String,
         key: String,
@@ -52,10 +58,11 @@ impl Metadata {
         if filter == CLAIMS_FILTER {
             return Err(Error::runtime(format!("the metadata of {CLAIMS_FILTER} is read-only")));
         }
-        let mut bytes = self.bytes + VALUE_BYTES + namespace.len() + filter.len() + key.len();
+        let entries = &mut *self.0.lock();
+        let mut bytes = entries.bytes + VALUE_BYTES + namespace.len() + filter.len() + key.len();
         let data = Data::copy(value, DEPTH_MAX, &mut bytes, bytes_max)?;
-        self.entries.insert((namespace.to_owned(), filter, key), Arc::new(data));
-        self.bytes = bytes;
+        let replaced = entries.values.insert((namespace.to_owned(), filter, key), (data, bytes - entries.bytes));
+        entries.bytes = bytes - replaced.map_or(0, |(_, bytes)| bytes);
         Ok(())
     }
 
@@ -74,7 +81,7 @@ impl Metadata {
             of_filter.raw_set(key, data)?;
             all.raw_set(filter, of_filter)
         };
-        for ((owner, filter, key), data) in &self.entries {
+        for ((owner, filter, key), (data, _)) in &self.0.lock().values {
             if owner == namespace && is_wanted(filter) {
                 insert(filter, key, data)?;
             }

@@ -71,8 +71,11 @@ function print(...)
 	checked(host.logInfo(concat(parts, "\t")))
 end
 
--- The state of the current run: the objects that it has created, and the body once the script has asked for it.
-local live, body, is_body_read
+-- The state of the current run: the objects that it has created, and the body once the script has asked for it. With
+-- `bodyChunks()`, `body` has the bytes of the current chunk, and `chunk` is its buffer.
+local live, body, is_body_read, chunk, has_last_chunk
+-- A long stream may create any number of objects, so `live` must not keep them from the garbage collector.
+local weak_keys = { __mode = "k" }
 
 -- Returns a constructor. `of_host` names the methods that are functions of the host, and `methods` has the others.
 local function class(class_name, of_host, methods, iterate)
@@ -196,6 +199,29 @@ local function read_body(always_wrap)
 	return body and new_buffer()
 end
 
+-- The host forwards a chunk when the script asks for the next one. It holds the last chunk back until the run ends.
+local function next_chunk()
+	if has_last_chunk then
+		return nil
+	end
+	if is_body_read then
+		has_last_chunk = true
+		return read_body()
+	end
+	local bytes, is_last = checked(yield("chunk"))
+	has_last_chunk = is_last
+	if bytes == "" then
+		-- The last buffer stays valid. What the script writes into it is appended to the body.
+		body = ""
+		return nil
+	end
+	if chunk then
+		live[chunk] = nil
+	end
+	body, chunk = bytes, new_buffer()
+	return chunk
+end
+
 local function http_call(cluster, headers, request_body, options, asynchronous)
 	if type(options) ~= "table" then
 		options = { timeout_ms = options, asynchronous = asynchronous }
@@ -229,14 +255,9 @@ local new_handle = class("handle", {
 	streamInfo = new_stream_info,
 	httpCall = http_call,
 	body = read_body,
-	-- The whole body is the only chunk.
 	bodyChunks = function()
-		local chunk = read_body()
-		return function()
-			local next_chunk = chunk
-			chunk = nil
-			return next_chunk
-		end
+		has_last_chunk = has_last_chunk and not is_body_read
+		return next_chunk
 	end,
 	-- The host resumes the run only to raise an error.
 	respond = function(headers, response_body)
@@ -245,7 +266,7 @@ local new_handle = class("handle", {
 })
 
 local function run(entry_point)
-	live, body, is_body_read = {}, nil, false
+	live, body, is_body_read, chunk, has_last_chunk = setmetatable({}, weak_keys), nil, false, nil, false
 	if top_level then
 		top_level()
 		top_level = nil

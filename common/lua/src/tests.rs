@@ -51,6 +51,7 @@ fn a_script_reads_its_request() {
             "2 nil",
         ),
         ("print(pcall(h.httpCall, h, 'other', CALL, '', 5))", "false no cluster other"),
+        ("h:body() for chunk in h:bodyChunks() do print(chunk:length()) end", "6"),
         ("function string.twice(s) return s .. s end print(h:base64Escape(('a'):twice()))", "YWE="),
         ("print(('%s %d %s'):format(nil, 7, true))", "nil 7 true"),
         ("print(os.date('!%F %T %s %%F', 61))", "1970-01-01 00:01:01 61 %F"),
@@ -133,6 +134,9 @@ fn an_error_has_its_line_and_its_cause() {
         ("h:respond({[':status'] = 101})", "200 to 599"),
         ("h:httpCall('known', {}, '', 1)", "lack :authority"),
         ("h:body():getBytes(4, 3)", "range"),
+        ("h:bodyChunks()() h:headers():add('a', 'b')", "has forwarded the headers"),
+        ("h:bodyChunks()() h:headers():remove('a')", "has forwarded the headers"),
+        ("h:bodyChunks()() h:body()", "cannot follow bodyChunks()"),
         ("h:streamInfo():dynamicMetadata():set('envoy.filters.http.jwt_authn', 'payload', {})", "read-only"),
         ("local t = {} t[1] = t h:streamInfo():dynamicMetadata():set('a', 'b', t)", "levels"),
         ("local t = {} for _ = 1, 30 do t = {t, t} end h:streamInfo():dynamicMetadata():set('a', 'b', t)", "bytes"),
@@ -180,6 +184,57 @@ fn a_waiting_run_counts_its_heap() {
     let mut fixture = fixture();
     run(&mut fixture, "local s = ('a'):rep(3e6) h:body()").unwrap();
     assert!(fixture.host.reserved_bytes > 3_000_000);
+}
+
+/// Begins a run whose request declares a length, and which has to wait for a chunk.
+fn suspended(fixture: &mut Fixture, statements: &str) -> Box<SuspendedRun> {
+    let mut head = request();
+    head.headers.insert("content-length", "9");
+    let code = format!("function envoy_on_request(h) {statements} end").replace("CALL", CALL);
+    let script = Arc::new(Script::new("shop/a".to_owned(), code));
+    fixture.begin(&script, Head::Request { head: &head, scheme: "http" }).unwrap().suspended.unwrap()
+}
+
+#[test]
+fn a_long_stream_exhausts_no_limit() {
+    let mut fixture = Fixture::new(Limits { memory_bytes: 4 << 20, body_bytes: 1 << 10, ..Limits::default() });
+    let statements = "local count = 0 for chunk in h:bodyChunks() do count += 1 print(count) \
+                      h:httpCall('known', CALL, '', 1, true) h:streamInfo():dynamicMetadata():set('a', 'b', count) end";
+    let mut run = suspended(&mut fixture, statements);
+    for count in 0..200 {
+        run = fixture.resume(run, &vec![count; 256 << 10], false).unwrap().suspended.unwrap();
+        assert!(fixture.host.reserved_bytes > 256 << 10);
+    }
+    assert!(fixture.resume(run, b"", true).unwrap().suspended.is_none());
+    assert!(log(&fixture).ends_with("|199|200"));
+}
+
+#[test]
+fn each_chunk_has_its_own_cpu_time() {
+    let mut fixture = Fixture::new(Limits { cpu_time: Duration::from_millis(50), ..Limits::default() });
+    let statements = "for chunk in h:bodyChunks() do local stop = os.clock() + 0.01 \
+                      while os.clock() < stop or chunk:length() > 1 do end end";
+    let mut run = suspended(&mut fixture, statements);
+    for _ in 0..10 {
+        run = fixture.resume(run, b"a", false).unwrap().suspended.unwrap();
+    }
+    assert!(fixture.resume(run, b"forever", false).unwrap_err().message.contains("CPU time"));
+}
+
+#[test]
+fn a_chunk_changes_its_size_only_without_a_declared_length() {
+    for (before, text, expected) in [
+        ("", "new", Some("new")),
+        ("", "newer", None),
+        ("h:headers():remove('content-length')", "newer", Some("newer")),
+        ("h:headers():replace('content-length', 5)", "", Some("")),
+    ] {
+        let mut fixture = fixture();
+        let run = suspended(&mut fixture, &format!("{before} for c in h:bodyChunks() do c:setBytes('{text}') end"));
+        assert_eq!(run.keeps_length, before.is_empty());
+        let body = fixture.resume(run, b"old", false).ok().and_then(|outcome| outcome.body);
+        assert_eq!(body.as_deref(), expected.map(str::as_bytes), "{before} {text}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use mlua::{
-    FromLuaMulti, Function, Lua, LuaOptions, MultiValue, StdLib, Thread, Value, VmState,
+    AppDataRefMut, FromLuaMulti, Function, Lua, LuaOptions, MultiValue, StdLib, Thread, Value, VmState,
     chunk::{ChunkMode, Compiler},
 };
 
@@ -16,15 +16,21 @@ use crate::{
     script::{Script, ScriptError},
 };
 
+/// The garbage that the chunks of a stream may leave in a VM.
+const GARBAGE_BYTES_MAX: usize = 1 << 20;
+
 /// The prelude has no line numbers, so that each error is attributed to a line of the script.
 static PRELUDE: LazyLock<mlua::Result<Vec<u8>>> =
     LazyLock::new(|| Compiler::new().set_debug_level(0).compile(include_str!("prelude.luau")));
 
+#[derive(Debug)]
 pub(crate) struct Vm {
     pub(crate) script: Arc<Script>,
     /// The functions `run` and `current_line` of the prelude.
     run: Function,
     current_line: Function,
+    /// The heap after the last full garbage collection.
+    live_bytes: usize,
     lua: Lua,
 }
 
@@ -38,6 +44,7 @@ pub(crate) enum Step {
     /// The run continues with this input, after the other tasks of the thread.
     Pause(Input),
     ReadBody,
+    ReadChunk,
     Call(Box<HttpCall>),
 }
 
@@ -46,6 +53,8 @@ pub(crate) enum Input {
     EntryPoint(&'static str),
     Nothing,
     Body(Option<Bytes>),
+    /// With whether it is the last one. Only the last chunk can be empty.
+    Chunk(Bytes, bool),
     Reply(Option<Reply>),
     /// The method that has yielded raises this error.
     Error(String),
@@ -67,7 +76,7 @@ impl Vm {
         lua.set_interrupt(|lua| {
             lua.app_data_mut::<Clock>().map_or(Ok(VmState::Continue), |mut clock| clock.interrupt())
         });
-        Ok(Self { script, run, current_line, lua })
+        Ok(Self { script, run, current_line, live_bytes: 0, lua })
     }
 
     /// Whether the script is known to have no such entry point.
@@ -87,9 +96,26 @@ impl Vm {
         Ok(self.lua.create_thread(self.run.clone())?)
     }
 
-    pub(crate) fn end(&self) -> Result<RunState, ScriptError> {
+    /// Renews the limits of the current run for a chunk of this size.
+    pub(crate) fn begin_chunk(&mut self, bytes: usize) -> Result<(), ScriptError> {
+        // The incremental collector takes a small step for each allocation, so it falls behind a few large ones.
+        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES_MAX {
+            self.lua.gc_collect()?;
+            self.live_bytes = self.lua.used_memory();
+        }
+        let cpu_time = self.state()?.limits.cpu_time;
+        self.lua.set_app_data(Clock::new(cpu_time));
+        self.state()?.begin_chunk(bytes);
+        Ok(())
+    }
+
+    pub(crate) fn state(&self) -> Result<AppDataRefMut<'_, RunState>, ScriptError> {
+        Ok(run_state(&self.lua)?)
+    }
+
+    pub(crate) fn end(&self) {
         self.lua.set_app_data(Initialized);
-        Ok(self.lua.remove_app_data().ok_or_else(api::no_run)?)
+        self.lua.remove_app_data::<RunState>();
     }
 
     /// Runs one time slice. After an error, the VM has no limits any more, and must be dropped.
@@ -108,6 +134,7 @@ impl Vm {
             Input::EntryPoint(name) => thread.resume(name),
             Input::Nothing => thread.resume(()),
             Input::Body(body) => thread.resume((true, body.map(|body| lua.create_string(body)).transpose()?)),
+            Input::Chunk(chunk, is_last) => thread.resume((true, lua.create_string(chunk)?, is_last)),
             Input::Reply(None) => thread.resume(true),
             Input::Reply(Some(reply)) => thread.resume((true, call::reply_to_lua(lua, &reply)?)),
             Input::Error(message) => thread.resume((false, message)),
@@ -125,7 +152,11 @@ impl Vm {
         let lua = &self.lua;
         let state = &mut *run_state(lua)?;
         Ok(match wait {
+            Some("body") if state.head.is_forwarded => {
+                return Err(mlua::Error::runtime("body() cannot follow bodyChunks(), which has forwarded the body"));
+            }
             Some("body") => Step::ReadBody,
+            Some("chunk") => Step::ReadChunk,
             Some("respond") => Step::Done(Some(call::respond(state, FromLuaMulti::from_lua_multi(arguments, lua)?)?)),
             Some("call") => {
                 Step::Call(Box::new(call::http_call(state, FromLuaMulti::from_lua_multi(arguments, lua)?)?))

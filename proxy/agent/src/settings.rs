@@ -542,11 +542,11 @@ types::limits! {
         /// Bytes of cached responses of external authorization services, a quarter of them for denials. Beyond that,
         /// the least used are evicted.
         pub ext_authz_cache_bytes_max: u64 = 8 << 20,
-        /// CPU time of one script for one request or response. A script that needs more fails with status 500.
+        /// CPU time of one script for one request, response or chunk. A script that needs more fails with status 500.
         pub script_cpu_time: Duration = Duration::from_millis(200),
         /// Memory of one script for one request or response. A script that needs more fails with status 500.
         pub script_memory_bytes_max: usize = 16 << 20,
-        /// Maximum size of a body that a script reads. A longer request gets status 413, and a longer response 500.
+        /// Maximum size of a body that a script buffers. A longer request gets status 413, and a longer response 500.
         pub script_body_bytes_max: usize = 1 << 20,
         /// Maximum size of one xDS message. The control plane sends a larger update in parts of about 2 MiB. Together,
         /// those parts may take this limit or half of `memory-bytes`, whichever is more.

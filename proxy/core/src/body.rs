@@ -7,6 +7,7 @@
 mod base64_decoder;
 mod buffer;
 mod client_stream;
+mod filtered;
 mod grpc_messages;
 mod idle_timer;
 mod replay;
@@ -51,6 +52,7 @@ use crate::overload;
 
 pub(crate) use self::{
     client_stream::SharedSocket,
+    filtered::{ChunkFilter, FilteredBody, Filtering},
     grpc_messages::GrpcMessages,
     idle_timer::IdleTimer,
     replay::{Replay, RetryBuffer, RetryBufferBudget},
@@ -81,6 +83,8 @@ pub(crate) enum BodyError {
     MirrorAborted,
     #[error("the request body could not be written to a temporary file")]
     NotStored,
+    #[error("a script has failed or responded while it read the body")]
+    Filtered,
 }
 
 impl BodyError {
@@ -189,6 +193,8 @@ pub(crate) enum ClientBody {
     Empty,
     H1(ClientStream),
     H2(Incoming),
+    /// See [`StreamingBody::filter`].
+    Filtered(Box<FilteredBody<StreamingBody>>),
     #[cfg(test)]
     Frames(std::collections::VecDeque<Bytes>),
 }
@@ -202,6 +208,7 @@ impl Body for ClientBody {
             Self::Empty => Poll::Ready(None),
             Self::H1(body) => Pin::new(body).poll_frame(cx),
             Self::H2(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::from),
+            Self::Filtered(body) => Pin::new(body).poll_frame(cx),
             #[cfg(test)]
             Self::Frames(frames) => Poll::Ready(frames.pop_front().map(|data| Ok(Frame::data(data)))),
         }
@@ -212,6 +219,7 @@ impl Body for ClientBody {
             Self::Empty => true,
             Self::H1(body) => body.is_end_stream(),
             Self::H2(body) => body.is_end_stream(),
+            Self::Filtered(body) => body.is_end_stream(),
             #[cfg(test)]
             Self::Frames(frames) => frames.is_empty(),
         }
@@ -222,6 +230,7 @@ impl Body for ClientBody {
             Self::Empty => SizeHint::with_exact(0),
             Self::H1(body) => body.size_hint(),
             Self::H2(body) => body.size_hint(),
+            Self::Filtered(body) => body.size_hint(),
             #[cfg(test)]
             Self::Frames(_) => SizeHint::default(),
         }
@@ -360,6 +369,19 @@ impl StreamingBody {
         self.read_ahead.append(&Frame::data(data));
         self.upload.received(&self.account, None, true);
         self.ended = true;
+    }
+
+    /// Passes each chunk to `filter` before any later reader gets it. No part of the body must have been sent.
+    pub(crate) fn filter(&mut self, filter: Box<dyn ChunkFilter>) {
+        // The source has no counters, limits or timeouts of its own, because all its bytes pass this body again.
+        let body = std::mem::replace(&mut self.body, ClientBody::Empty);
+        let mut source =
+            Self::new(body, Arc::default(), self.sanitizer.clone(), net::Account::default(), Duration::ZERO, true);
+        source.read_ahead = std::mem::replace(&mut self.read_ahead, BodyBuffer::new(self.account.clone()));
+        source.ended = std::mem::take(&mut self.ended);
+        self.body_stats.bytes.store(0, Relaxed);
+        self.messages = self.messages.take().map(|_| GrpcMessages::default());
+        self.body = ClientBody::Filtered(Box::new(FilteredBody::new(source, filter)));
     }
 
     /// Reads the whole body ahead, and returns its length in bytes. A long body takes a part of the disk budget of

@@ -45,7 +45,7 @@ impl Simulation {
     /// Runs the filters on the request, and in reverse order on the response. Stops at the first error.
     pub(super) async fn run(mut self, filters: &[Filter]) -> Report {
         let sandbox = Sandbox::new(Limits::default());
-        let mut metadata = Metadata::default();
+        let metadata = Metadata::default();
         let mut report = Report { runs: Vec::new(), is_forwarded: true, status: 0 };
         let requests = filters.iter().map(|filter| (filter, Direction::Request));
         let responses = filters.iter().rev().map(|filter| (filter, Direction::Response));
@@ -54,8 +54,15 @@ impl Simulation {
                 continue;
             }
             let recorder = Arc::new(self.recorder(filter, on));
-            let result =
-                sandbox.run(&filter.script, self.head(on), recorder.clone(), &mut metadata, &mut &*recorder).await;
+            let mut result =
+                sandbox.run(&filter.script, self.head(on), recorder.clone(), &metadata, &mut &*recorder).await;
+            if let Ok(begun) = &mut result
+                && let Some(run) = begun.suspended.take()
+            {
+                let edits = mem::take(&mut begun.edits);
+                let ended = sandbox.resume(run, recorder.body.clone(), true, &mut &*recorder).await;
+                result = ended.map(|ended| Outcome { edits, ..ended });
+            }
             let mut actions = mem::take(&mut *recorder.actions.lock());
             actions.extend(Action::of_result(&result));
             report.runs.push(Run { script: filter.script.name().to_owned(), on, actions });
@@ -152,6 +159,10 @@ impl Stream for Recorder {
 
 impl Host for &Recorder {
     type Error = ScriptError;
+
+    fn has_body(&self) -> bool {
+        !self.body.is_empty()
+    }
 
     fn read_body(&mut self) -> impl Future<Output = Result<Option<Bytes>, ScriptError>> + Send {
         ready(Ok((!self.body.is_empty()).then(|| self.body.clone())))

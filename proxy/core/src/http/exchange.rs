@@ -8,6 +8,7 @@ use http::StatusCode;
 use http_body::Body;
 use lua::{Metadata, Script};
 use message::RequestHead;
+use parking_lot::Mutex;
 use xds::{Action, ClusterEntry, Forward, Route};
 
 use super::{
@@ -94,9 +95,14 @@ pub(super) struct ScriptState {
     pub(super) reserved: ScriptReservation,
     /// A mesh-wide script that has let the request pass after reading its target.
     pub(super) guard: Option<Arc<Script>>,
+    /// Only if a script reads the chunks of the request's body.
+    pub(super) late_reply: Option<LateReply>,
     /// Only while the request passes its filters.
     pub(super) tokens: Option<super::limits::ReservedTokens>,
 }
+
+/// The local reply of a script that has aborted the request's body, after the request has passed that script.
+pub(super) type LateReply = Arc<Mutex<Option<Failure>>>;
 
 /// The route of a request, and the cluster that was chosen among those of the route.
 pub(super) struct Routed {
@@ -194,6 +200,10 @@ impl Exchange {
 
     /// Records a failure, and returns its response.
     pub(super) fn local_reply(&mut self, failure: &Failure) -> Box<Response> {
+        // The reader of a body that a script has aborted sees only a broken body. A filter's own denial stays.
+        let scripts = self.scripts.as_ref().filter(|_| !matches!(failure, Failure::Filter(_)));
+        let late_reply = scripts.and_then(|scripts| scripts.late_reply.as_ref()?.lock().take());
+        let failure = late_reply.as_ref().unwrap_or(failure);
         tracing::debug!(?failure, "request not forwarded");
         self.record.failed(failure);
         failure.reply(self.record.grpc)

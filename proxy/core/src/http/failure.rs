@@ -93,11 +93,18 @@ impl From<SendFailure> for Failure {
 }
 
 impl Failure {
+    /// A script has failed. The client learns nothing about its fault.
+    pub(super) fn of_script() -> Self {
+        let reply = LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error");
+        Self::Filter(Box::new(LocalReply { details: Some("lua_error".into()), ..reply }))
+    }
+
     /// Why a response was aborted. `None` if the endpoint has reset the stream itself, whose code is propagated.
     pub(super) fn of_response_body(error: &BodyError) -> Option<Self> {
         match error {
             BodyError::Peer(error) if error.is_reset() && error.is_remote() => None,
             BodyError::Timeout => Some(Self::Timeout),
+            BodyError::Filtered => Some(Self::of_script()),
             _ => Some(Self::BrokenResponse),
         }
     }

@@ -27,7 +27,7 @@ use super::{
     limits::{CLIENT_CLOSED, usage_status},
 };
 use crate::{
-    body::{BodyStats, GrpcMessages},
+    body::{BodyError, BodyStats, GrpcMessages},
     concurrency::ConcurrencyPermit,
     in_box::in_box,
     overload,
@@ -411,8 +411,12 @@ impl RequestRecord {
         self.complete = true;
     }
 
-    pub(super) fn terminated(&mut self) {
-        self.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
+    /// Records that the response's body has broken off.
+    pub(super) fn terminated(&mut self, error: &BodyError) {
+        match error {
+            BodyError::Filtered => self.failed(&Failure::of_script()),
+            _ => self.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION),
+        }
         self.complete = true;
     }
 

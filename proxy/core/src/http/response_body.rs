@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{compression::BodyCompressor, failure::Failure, grpc_web::ResponseEncoder, record::RequestRecord};
 use crate::{
-    body::{BodyError, IdleTimer},
+    body::{BodyError, ChunkFilter, FilteredBody, IdleTimer},
     overload,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
 };
@@ -61,6 +61,8 @@ enum Inner {
     H1,
     /// The endpoint has switched to another protocol.
     Tunnel(Box<dyn ByteStream>),
+    /// See [`ResponseBody::filter`]. Until it ends, its source has the connection and the upload.
+    Filtered(Box<FilteredBody<ResponseBody>>),
 }
 
 impl ResponseBody {
@@ -112,9 +114,9 @@ impl ResponseBody {
         }
     }
 
-    /// Whether an endpoint still sends the body.
+    /// Whether an endpoint or a script still sends the body.
     pub(crate) fn is_streaming(&self) -> bool {
-        matches!(self.inner, Inner::H1 | Inner::H2(_))
+        matches!(self.inner, Inner::H1 | Inner::H2(_) | Inner::Filtered(_))
     }
 
     /// Completes the request's record, once only the last part of the response remains to be written. A response to
@@ -138,7 +140,8 @@ impl ResponseBody {
 
     /// Sends more of the request while the client reads no more of the response.
     pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        match (&self.inner, &mut self.pooled) {
+        match (&mut self.inner, &mut self.pooled) {
+            (Inner::Filtered(body), _) => body.source.poll_progress(cx),
             (Inner::H1, Some(pooled)) => pooled.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
             (Inner::Empty, Some(_)) => {
                 let _progress = self.poll_rest(cx);
@@ -150,19 +153,27 @@ impl ResponseBody {
 
     /// Passes the client's half-close on to an endpoint that speaks HTTP/1.1.
     pub(super) fn pass_half_close(&mut self, cx: &mut Context<'_>) {
-        if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
+        if let Inner::Filtered(body) = &mut self.inner {
+            body.source.pass_half_close(cx);
+        } else if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
             connection.pass_half_close(cx);
         }
     }
 
     /// Whether the endpoint may still read the request.
     pub(super) fn takes_request(&self) -> bool {
-        self.pooled.is_some() || self.upload.is_some()
+        match &self.inner {
+            Inner::Filtered(body) => body.source.takes_request(),
+            _ => self.pooled.is_some() || self.upload.is_some(),
+        }
     }
 
     /// Whether the endpoint has announced that it closes its connection, so that it may never read the rest of the
     /// request.
     pub(super) fn endpoint_closes(&mut self) -> bool {
+        if let Inner::Filtered(body) = &mut self.inner {
+            return body.source.endpoint_closes();
+        }
         self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| !connection.keeps_alive())
     }
 
@@ -241,6 +252,14 @@ impl ResponseBody {
         }
     }
 
+    /// Passes each chunk to `filter` while the body is sent. The timeouts also cover the time that the filter takes.
+    pub(super) fn filter(&mut self, filter: Box<dyn ChunkFilter>) {
+        let mut source = std::mem::replace(self, Self::of(Inner::Empty));
+        self.deadline = source.deadline.take();
+        self.idle_timer = source.idle_timer.take();
+        self.inner = Inner::Filtered(Box::new(FilteredBody::new(source, filter)));
+    }
+
     /// Translates the body to gRPC-Web while it is sent.
     pub(super) fn encode(&mut self, encoder: ResponseEncoder) {
         self.encoder = Some(Box::new(encoder));
@@ -262,6 +281,7 @@ impl ResponseBody {
     fn release_at_end(&mut self) {
         let ended = match &self.inner {
             Inner::H2(body) => body.is_end_stream(),
+            Inner::Filtered(body) => body.is_end_stream(),
             Inner::H1 => {
                 self.pooled.as_mut().and_then(PooledConnection::h1).is_none_or(|connection| connection.is_end())
             }
@@ -273,6 +293,10 @@ impl ResponseBody {
     }
 
     fn end(&mut self) {
+        if let Inner::Filtered(body) = &mut self.inner {
+            self.pooled = body.source.pooled.take();
+            self.upload = body.source.upload.take();
+        }
         self.inner = Inner::Empty;
         self.deadline = None;
         let h1 = self.pooled.as_mut().and_then(PooledConnection::h1);
@@ -300,6 +324,7 @@ impl ResponseBody {
                 Some(connection) => connection.poll_frame(cx),
                 None => Poll::Ready(None),
             },
+            Inner::Filtered(body) => Pin::new(body).poll_frame(cx),
             Inner::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Inner::Empty | Inner::Tunnel(_) => Poll::Ready(None),
         }
@@ -387,7 +412,7 @@ impl Body for ResponseBody {
                 let has_client_left = connection.is_some_and(|connection| connection.is_half_closed());
                 (this.inner, this.pooled) = (Inner::Empty, None);
                 if let Some(record) = this.record.as_mut().filter(|_| !has_client_left) {
-                    record.terminated();
+                    record.terminated(&error);
                 }
                 return Poll::Ready(Some(Err(error)));
             }
@@ -427,6 +452,7 @@ impl Body for ResponseBody {
             _ if self.encoder.is_some() || self.compressor.is_some() => SizeHint::default(),
             Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Inner::H2(body) => body.size_hint(),
+            Inner::Filtered(body) => body.size_hint(),
             Inner::H1 => self
                 .pooled
                 .as_ref()
@@ -450,6 +476,28 @@ mod tests {
         body.replace("new".into());
         assert_eq!(body.size_hint().exact(), None);
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "new");
+        assert!(body.frame().await.unwrap().unwrap().is_trailers());
+        assert!(body.is_end_stream());
+    }
+
+    #[tokio::test]
+    async fn trailers_follow_the_chunks_of_a_filter() {
+        struct Brackets;
+        impl ChunkFilter for Brackets {
+            fn keeps_length(&self) -> bool {
+                false
+            }
+
+            fn pass(self: Box<Self>, chunk: Bytes, is_last: bool) -> crate::body::Filtering {
+                let next = (!is_last).then_some(self as Box<dyn ChunkFilter>);
+                Box::pin(std::future::ready(Some(([&b"["[..], &chunk[..], b"]"].concat().into(), next))))
+            }
+        }
+        let mut body = ResponseBody { trailers: Some(Box::default()), ..ResponseBody::full("a".into()) };
+        body.filter(Box::new(Brackets));
+        for expected in ["[a]", "[]"] {
+            assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), expected);
+        }
         assert!(body.frame().await.unwrap().unwrap().is_trailers());
         assert!(body.is_end_stream());
     }

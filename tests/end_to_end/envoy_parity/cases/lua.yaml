@@ -46,6 +46,10 @@ requests:
 - gateway POST lua.test/clear text:hello => 200 >x-result:0 >content-length content-length:0
 - gateway POST lua.test/chunks text:hello => 200 x-result:hello >content-length:5
 - gateway GET lua.test/chunks => 200 "x-result:"
+- gateway POST lua.test/count body:3000000 => 200 >x-result:before >content-length:3000000 x-result:3000000|false
+- gateway POST lua.test/count body:3000000 http:2 => 200 x-result:3000000|false
+- gateway POST lua.test/early body:200000 => 200 >content-length:200000 text:v2
+- gateway GET lua.test/rewrite => 200 <content-length text:vv2
 # Calls
 - gateway GET lua.test/call => 200 v2 >x-result:200|v1|nil x-result:200|v1|nil
 - GET lua.test/call => 200 v2 >x-result:200|v1|nil
@@ -171,6 +175,21 @@ spec:
         metadata(handle):set("test", "body", all)
       end
       function response.chunks(handle) return metadata(handle):get("test").body end
+      function request.count(handle, headers)
+        headers:replace("x-result", "before")
+        local bytes = 0
+        for chunk in handle:bodyChunks() do bytes = bytes + chunk:length() end
+        local is_writable = pcall(function() handle:headers():add("x-late", "1") end)
+        metadata(handle):set("test", "count", bytes .. "|" .. tostring(is_writable))
+      end
+      function response.count(handle) return metadata(handle):get("test").count end
+      function both.early(handle)
+        for _ in handle:bodyChunks() do return end
+      end
+      function response.rewrite(handle, headers)
+        headers:remove("content-length")
+        for chunk in handle:bodyChunks() do chunk:setBytes((text(chunk):gsub("v", "vv"))) end
+      end
 
       function both.call(handle, headers)
         local reply, body = handle:httpCall(V1, call_head(headers), nil, 20000)

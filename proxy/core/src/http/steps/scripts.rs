@@ -1,11 +1,13 @@
 //! Runs the scripts of `TrafficExtension`s, and applies what they have changed. The crate `lua` has the sandbox and the
 //! API.
 //!
-//! - A script that fails gives status 500. The message that it has worked on is never forwarded.
+//! - A script that fails gives status 500. The message that it has worked on is never forwarded, or is aborted if
+//!   `bodyChunks()` has forwarded a part of it.
 //! - A body is read only if a script asks for it. The proxy alone decides how a message is framed.
 //! - A changed request is routed again. If a script has moved it, the filters before that script check it again.
 
 mod call;
+mod chunks;
 mod host;
 #[cfg(test)]
 mod tests;
@@ -16,11 +18,15 @@ use bytes::Bytes;
 use codecs::http1::ResponseContext;
 use filters::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
 use http::{Method, StatusCode};
-use lua::{Edits, Head, Outcome, Reply, Script, ScriptError};
+use http_body::Body;
+use lua::{Edits, Head, Outcome, Reply, Script, ScriptError, SuspendedRun};
 use message::known::{CONTENT_LENGTH, EXPECT, KnownHeaders};
 use types::names::ROOT_NAMESPACE;
 
-use self::host::{MessageBody, ScriptHost, ScriptStream};
+use self::{
+    chunks::ChunkReader,
+    host::{MessageBody, ScriptHost, ScriptStream},
+};
 use super::{forwarded::HOPS_MAX, route};
 use crate::{
     body::{ClientBody, RequestBody, StreamingBody},
@@ -78,14 +84,13 @@ impl Stop {
         Self::Script(ScriptError { line: None, message: message.to_owned() })
     }
 
-    /// Reports a fault of the script. The client learns nothing about that fault.
+    /// Reports a fault of the script, and returns the local reply.
     fn report(self, shared: &ProxyShared, script: &Arc<Script>) -> Failure {
         match self {
             Self::Script(error) => {
                 shared.telemetry.proxy_stats.script_errors.add();
                 shared.scripts.record_failure(script, error, Instant::now());
-                let reply = LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error");
-                Failure::Filter(Box::new(LocalReply { details: Some("lua_error".into()), ..reply }))
+                Failure::of_script()
             }
             Self::BodyTooLarge => body_too_large(Some(source(script))),
             Self::Other(failure) => failure,
@@ -128,8 +133,8 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
         (None, _) => (Head::Request { head: request, scheme }, None),
     };
     let hops = hops.unwrap_or_default();
-    let mut host =
-        ScriptHost { connection, body, hops, tokens: tokens.as_mut(), reserved: ScriptReservation::default() };
+    let mut of_run = ScriptReservation::default();
+    let mut host = ScriptHost { connection, body, hops, tokens: tokens.as_mut(), reserved: &mut of_run };
     let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
     let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
     reserved.resize(metadata.bytes());
@@ -140,13 +145,16 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
 pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) -> Result<(), Failure> {
     let edits = run(exchange, script, None).await.and_then(|outcome| {
         exchange.scripts.get_or_insert_default().check_move(script, &outcome)?;
-        let Outcome { edits, body, reply, .. } = outcome;
+        let Outcome { edits, body, reply, suspended, .. } = outcome;
         if let Some(reply) = reply {
             spend_reserved_tokens(exchange);
-            return Err(local_reply(exchange, script, reply));
+            return Err(local_reply(&exchange.head.method, script, reply));
         }
         if let Some(body) = body {
             replace_request_body(exchange, body)?;
+        }
+        if let Some(run) = suspended {
+            stream_request_body(exchange, script, run);
         }
         Ok(edits)
     });
@@ -166,14 +174,14 @@ fn spend_reserved_tokens(exchange: &mut Exchange) {
 }
 
 /// The result of `respond`.
-fn local_reply(exchange: &Exchange, script: &Script, Reply { mut head, mut body }: Reply) -> Stop {
+fn local_reply(method: &Method, script: &Script, Reply { mut head, mut body }: Reply) -> Stop {
     /// Envoy's response code details.
     const DETAILS: &str = "lua_response";
     let status = head.status;
-    if exchange.head.method == Method::CONNECT && status.is_success() {
+    if method == Method::CONNECT && status.is_success() {
         return Stop::script("respond cannot accept a CONNECT request");
     }
-    if exchange.head.method == Method::HEAD && !body.is_empty() {
+    if method == Method::HEAD && !body.is_empty() {
         head.headers.insert_number(CONTENT_LENGTH, body.len());
         body = Bytes::new();
     }
@@ -211,6 +219,18 @@ fn replace_request_body(exchange: &mut Exchange, data: Bytes) -> Result<(), Stop
         authorized.has_body = true;
     }
     Ok(())
+}
+
+/// Lets a suspended run read the request's body while later filters and the endpoint read it.
+fn stream_request_body(exchange: &mut Exchange, script: &Arc<Script>, run: Box<SuspendedRun>) {
+    if !run.keeps_length {
+        exchange.head.headers.remove(CONTENT_LENGTH);
+    }
+    let mut reader = ChunkReader::new(exchange, script, run);
+    reader.late_reply = Some(exchange.scripts.get_or_insert_default().late_reply.get_or_insert_default().clone());
+    if let RequestBody::Streaming(upload) = &mut exchange.body {
+        upload.filter(Box::new(reader));
+    }
 }
 
 /// Changes the request's head, and routes the request again. With its old route, it would evade the filters of its new
@@ -278,7 +298,7 @@ pub(in crate::http) fn respond<'a>(exchange: &'a mut Exchange, response: &'a mut
     Flow::Wait(Box::pin(async move {
         for script in scripts {
             let outcome = run(exchange, &script, Some(&mut *response)).await;
-            if let Err(stop) = outcome.and_then(|outcome| edit_response(exchange, response, outcome)) {
+            if let Err(stop) = outcome.and_then(|outcome| edit_response(exchange, &script, response, outcome)) {
                 let failure = stop.report(&exchange.connection.shared, &script);
                 *response = *exchange.local_reply(&failure);
             }
@@ -289,7 +309,12 @@ pub(in crate::http) fn respond<'a>(exchange: &'a mut Exchange, response: &'a mut
 }
 
 /// Changes a response, and makes its framing agree with its new status and body.
-fn edit_response(exchange: &Exchange, response: &mut Response, outcome: Outcome) -> Result<(), Stop> {
+fn edit_response(
+    exchange: &Exchange,
+    script: &Arc<Script>,
+    response: &mut Response,
+    outcome: Outcome,
+) -> Result<(), Stop> {
     let Response { head, body, .. } = response;
     let method = &exchange.head.method;
     let opens_tunnel =
@@ -310,6 +335,12 @@ fn edit_response(exchange: &Exchange, response: &mut Response, outcome: Outcome)
         head.headers.insert_number(CONTENT_LENGTH, data.len());
         let sent = if method == Method::HEAD { Bytes::new() } else { data };
         body.replace(overload::reserve_body(sent));
+    }
+    if let Some(run) = outcome.suspended.filter(|_| !body.is_end_stream()) {
+        if !run.keeps_length {
+            head.headers.remove(CONTENT_LENGTH);
+        }
+        body.filter(Box::new(ChunkReader::new(exchange, script, run)));
     }
     Ok(())
 }

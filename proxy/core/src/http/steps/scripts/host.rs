@@ -67,7 +67,7 @@ pub(super) struct ScriptHost<'a> {
     pub(super) hops: u8,
     /// The tokens of rate limits that the request holds.
     pub(super) tokens: Option<&'a mut ReservedTokens>,
-    pub(super) reserved: ScriptReservation,
+    pub(super) reserved: &'a mut ScriptReservation,
 }
 
 /// The body of the message that a script works on.
@@ -78,6 +78,14 @@ pub(super) enum MessageBody<'a> {
 
 impl Host for ScriptHost<'_> {
     type Error = Stop;
+
+    fn has_body(&self) -> bool {
+        match &self.body {
+            Some(MessageBody::Request(upload, _)) => !upload.is_end_stream(),
+            Some(MessageBody::Response(body)) => body.size_hint().exact() != Some(0),
+            None => false,
+        }
+    }
 
     // Few scripts read a body or make a call. Those futures are boxed, so that the future of every run does not grow by
     // them.

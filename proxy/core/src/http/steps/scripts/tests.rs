@@ -304,3 +304,80 @@ async fn a_request_that_a_script_denies_by_its_body_is_counted_once() {
         assert_eq!(pass_all(&mut request).await, Some(status));
     }
 }
+
+/// A request with the chunks `a`, `b` and `c`, which has passed these scripts.
+async fn streamed(codes: &[&str]) -> Box<Exchange> {
+    let filters = codes.iter().enumerate().map(|(at, code)| script(&at.to_string(), "request", code)).collect();
+    let mut request = exchange(inbound(filters), GET);
+    request.body = RequestBody::Streaming(upload(b"abc", 1).into());
+    assert_eq!(pass_all(&mut request).await, None);
+    request
+}
+
+/// The chunks of a body, and `!` for an error.
+async fn chunks(body: &mut RequestBody) -> String {
+    let mut all = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let Ok(frame) = frame else {
+            assert!(!body.is_end_stream() && body.frame().await.unwrap().is_err(), "a retry fails, too");
+            return all.join(" ") + "!";
+        };
+        all.push(String::from_utf8(frame.into_data().unwrap().into()).unwrap());
+    }
+    all.join(" ")
+}
+
+#[tokio::test]
+async fn chunks_pass_the_scripts_in_their_order() {
+    let double = "for c in h:bodyChunks() do c:setBytes(c:getBytes(0, c:length()):rep(2)) end";
+    let only_last = "local last for c in h:bodyChunks() do c:setBytes('') last = c end last:setBytes('z')";
+    for (codes, expected) in [
+        (&["for c in h:bodyChunks() do end"][..], "a b c"),
+        (&[double, double], "aaaa bbbb cccc"),
+        (&["for c in h:bodyChunks() do c:setBytes('x') return end"], "x b c"),
+        (&[only_last], "z"),
+        (&[double, "h:body()"], "aabbcc"),
+        (&["h:body()", double], "abcabc"),
+    ] {
+        let mut request = streamed(codes).await;
+        assert_eq!(chunks(&mut request.body).await, expected, "{codes:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_script_reads_no_chunk_ahead_of_the_endpoint() {
+    let code = "h:headers():add('x-a', 1) for c in h:bodyChunks() do assert(c:getBytes(0, 1) == 'a') end";
+    let mut request = streamed(&[code]).await;
+    assert_eq!(request.head.headers.get_str("x-a"), Some("1"));
+    request.body.frame().await.unwrap().unwrap();
+    assert_eq!(request.connection.shared.scripts.problems(Instant::now()).len(), 0);
+    request.body.frame().await.unwrap().unwrap_err();
+}
+
+#[tokio::test]
+async fn the_endpoint_never_gets_the_whole_of_a_rejected_body() {
+    for (code, expected, status) in [
+        ("for c in h:bodyChunks() do h:respond({[':status'] = 403}) end", "!", 403),
+        ("for c in h:bodyChunks() do end h:respond({[':status'] = 403})", "a b!", 403),
+        ("for c in h:bodyChunks() do end error()", "a b!", 500),
+    ] {
+        let mut request = streamed(&[code]).await;
+        assert_eq!(chunks(&mut request.body).await, expected, "{code}");
+        assert_eq!(request.finish(Err(Failure::Reset)).await.head.status.as_u16(), status, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_response_streams_through_its_script() {
+    for (code, expected) in [
+        ("for c in h:bodyChunks() do c:setBytes('newer') end", Some("newer")),
+        ("h:headers():replace(':status', 204) for c in h:bodyChunks() do error() end", Some("")),
+        ("for c in h:bodyChunks() do error() end", None),
+    ] {
+        let mut request = exchange(inbound(vec![script("a", "response", code)]), GET);
+        assert_eq!(pass_all(&mut request).await, None);
+        let response = request.finish(Ok(direct_reply(StatusCode::OK, "old".into(), false))).await;
+        let body = response.body.collect().await.ok().map(http_body_util::Collected::to_bytes);
+        assert_eq!(body.as_deref(), expected.map(str::as_bytes), "{code}");
+    }
+}
