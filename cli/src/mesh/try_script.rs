@@ -14,8 +14,8 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use lua::{Reply, Script};
 use message::{Headers, RequestHead, ResponseHead};
 use resources::{
-    Documents, Typed,
-    kinds::traffic_extension::{ExecutionPhase, TrafficExtension},
+    Documents, Resource, Typed,
+    kinds::traffic_extension::{ExecutionPhase, TrafficExtension, skips_errors},
 };
 use serde_json::Value;
 
@@ -100,13 +100,17 @@ impl TryScriptArgs {
 
     /// The scripts of the sources, in the order in which a request reaches them.
     fn filters(&self, sources: Vec<Source>) -> Result<Vec<Filter>, Failure> {
-        let filter = |namespace: &str, name: &str, code: &str, is_before_jwt| Filter {
-            script: Arc::new(Script::new(format!("{namespace}/{name}"), code.to_owned())),
-            is_before_jwt,
+        let filter = |namespace: &str, name: &str, code: &str, is_before_jwt, skips_errors| {
+            let mut script = Script::new(format!("{namespace}/{name}"), code.to_owned());
+            script.skips_errors = skips_errors;
+            Filter { script: Arc::new(script), is_before_jwt }
         };
         if self.filename.extension().is_some_and(|extension| extension == "lua") {
             let name = self.filename.file_name().unwrap_or_default().to_string_lossy();
-            return Ok(sources.iter().map(|source| filter(&self.namespace, &name, &source.text, false)).collect());
+            return Ok(sources
+                .iter()
+                .map(|source| filter(&self.namespace, &name, &source.text, false, false))
+                .collect());
         }
         let Documents { parsed, mut errors, .. } = Documents::parse(&compiler::sources(sources), &self.namespace);
         let mut extensions = Vec::new();
@@ -114,7 +118,7 @@ impl TryScriptArgs {
             if let Some(extension) = TrafficExtension::of(&document.resource.spec) {
                 let [invalid, _warnings] = document.validate();
                 errors.extend(invalid);
-                extensions.push((&document.resource.id, extension));
+                extensions.push((&document.resource, extension));
             }
         }
         if let Some(error) = errors.into_iter().next() {
@@ -127,9 +131,10 @@ impl TryScriptArgs {
             ));
         }
         // Resources that are applied together have the same age, so their names decide.
-        extensions.sort_by_key(|&(id, extension)| (extension.order(), &id.name, &id.namespace));
-        let filters = extensions.into_iter().map(|(id, extension)| {
-            filter(&id.namespace, &id.name, extension.code(), extension.phase == ExecutionPhase::Authn)
+        extensions.sort_by_key(|&(Resource { id, .. }, extension)| (extension.order(), &id.name, &id.namespace));
+        let filters = extensions.into_iter().map(|(resource, extension)| {
+            let is_before_jwt = extension.phase == ExecutionPhase::Authn;
+            filter(&resource.id.namespace, &resource.id.name, extension.code(), is_before_jwt, skips_errors(resource))
         });
         Ok(filters.collect())
     }

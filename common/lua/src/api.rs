@@ -10,7 +10,7 @@ use crate::{
     head::{Head, HeadCopy, Write},
     host::{Limits, LogLevel, Stream},
     metadata::{Data, Metadata},
-    script::{Script, ScriptError, printable},
+    script::{Script, ScriptError, limit_exceeded, printable},
 };
 
 /// Further log entries of a run, or of one of its chunks, are dropped.
@@ -68,7 +68,7 @@ impl RunState {
         let Some(body) = body.map(LuaString::as_bytes) else { return Ok(Bytes::new()) };
         let bytes_max = self.limits.written_bytes();
         if body.len() > bytes_max {
-            return Err(Error::runtime(format!("the body has {} bytes, and the limit is {bytes_max}", body.len())));
+            return Err(limit_exceeded(&format!("the body has {} bytes, and the limit is {bytes_max}", body.len())));
         }
         Ok(Bytes::copy_from_slice(&body))
     }

@@ -10,7 +10,7 @@ use crate::{
     api::RunState,
     head::{Head, HeadCopy, Write},
     host::{HttpCall, Reply, Target},
-    script::printable,
+    script::{limit_exceeded, printable},
 };
 
 /// Bounds the load that one request can put on other services.
@@ -25,7 +25,7 @@ pub(crate) fn http_call(
     (cluster, headers, body, timeout_ms, is_asynchronous): (LuaString, Table, Option<LuaString>, Option<u64>, bool),
 ) -> Result<HttpCall> {
     if run.calls == CALLS_MAX {
-        return Err(Error::runtime(format!("a script may call httpCall() {CALLS_MAX} times for one message")));
+        return Err(limit_exceeded(&format!("a script may call httpCall() {CALLS_MAX} times for one message")));
     }
     run.calls += 1;
     let mut head = RequestHead::default();

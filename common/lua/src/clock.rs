@@ -5,8 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use mlua::{Error, Result, VmState};
+use mlua::{Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::script::limit_exceeded;
 
 /// After this time, a script lets the other requests of its thread run.
 const SLICE: Duration = Duration::from_millis(1);
@@ -39,7 +41,7 @@ impl Clock {
         self.used += now.saturating_sub(self.counted_until);
         self.counted_until = now;
         if self.used > self.limit {
-            return Err(Error::runtime(format!("the script has exceeded its CPU time of {:?}", self.limit)));
+            return Err(limit_exceeded(&format!("the script has used up its CPU time of {:?}", self.limit)));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use types::names::fold_header_name;
 
 use crate::{
     host::{Stream, Target},
-    script::printable,
+    script::{limit_exceeded, printable},
 };
 
 /// The size of all headers that a run writes into one head.
@@ -348,7 +348,7 @@ impl HeadCopy {
     fn count(&mut self, bytes: usize) -> Result<()> {
         let total = self.written_bytes + LINE_BYTES + bytes;
         if total > WRITTEN_BYTES_MAX {
-            return Err(Error::runtime(format!(
+            return Err(limit_exceeded(&format!(
                 "a script may write {WRITTEN_BYTES_MAX} bytes of headers into a message"
             )));
         }

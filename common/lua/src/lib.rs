@@ -6,7 +6,7 @@
 //!
 //! - A *run* is one call of `envoy_on_request` or `envoy_on_response`. A run has a VM to itself, so it can neither use
 //!   up the memory of another request nor change that request's globals.
-//! - A script works on a copy of the message. A run that fails changes nothing in the message.
+//! - A script works on a copy of the message. A run that fails changes nothing in it, unless the script skips errors.
 //! - A run that calls `bodyChunks()` is *suspended* until the caller has the next chunk. Its head is final by then.
 //! - All checks that protect the proxy are written in Rust. A script that tampers with its VM can only harm itself.
 
@@ -28,4 +28,4 @@ pub use head::{Edits, Head};
 pub use host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target};
 pub use metadata::Metadata;
 pub use sandbox::{Outcome, Sandbox, SuspendedRun};
-pub use script::{CODE_BYTES_MAX, Script, ScriptError, check_syntax};
+pub use script::{CODE_BYTES_MAX, LIMIT_EXCEEDED, Script, ScriptError, check_syntax};

@@ -9,6 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use mlua::{Error, IntoLua, Lua, Result, Table, Value};
 use parking_lot::Mutex;
 
+use crate::script::limit_exceeded;
+
 /// The filter name and the key of the claims. Source: Istio's `payload_in_metadata`.
 const CLAIMS_FILTER: &str = "envoy.filters.http.jwt_authn";
 const CLAIMS_KEY: &str = "payload";
@@ -99,7 +101,7 @@ impl Data {
     fn copy(value: &Value, depth_left: usize, bytes: &mut usize, bytes_max: usize) -> Result<Self> {
         *bytes += VALUE_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len());
         if *bytes > bytes_max || depth_left == 0 {
-            return Err(Error::runtime(format!(
+            return Err(limit_exceeded(&format!(
                 "the metadata of a request may have {bytes_max} bytes, in {DEPTH_MAX} levels"
             )));
         }

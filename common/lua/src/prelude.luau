@@ -25,7 +25,7 @@ for _, name in { "find", "match", "gmatch", "gsub", "split" } do
 	local search = string[name]
 	string[name] = function(text, pattern, ...)
 		if type(text) == "string" and type(pattern) == "string" and #text * #pattern > 2 ^ 28 then
-			error(`string.{name}: a pattern of {#pattern} bytes is too long for a text of {#text} bytes`, 0)
+			error(`limit exceeded: the pattern of string.{name} is too long for a text of {#text} bytes`, 0)
 		end
 		return search(text, pattern, ...)
 	end

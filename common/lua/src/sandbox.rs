@@ -27,6 +27,8 @@ pub struct Outcome {
     /// Whether the script has read a pseudo-header, so that it may have allowed the request because of its target. A
     /// suspended run may still do so.
     pub has_read_target: bool,
+    /// The error that has ended the run of a script which skips errors. The changes before that error apply.
+    pub skipped_error: Option<ScriptError>,
     /// The run, if it waits for the next chunk of the body. See [`Sandbox::resume`].
     pub suspended: Option<Box<SuspendedRun>>,
 }
@@ -117,7 +119,13 @@ impl Sandbox {
         host: &mut H,
     ) -> Result<Outcome, H::Error> {
         loop {
-            let step = vm.resume(&thread, input)?;
+            let step = match vm.resume(&thread, input) {
+                // The VM may have been created for an equal script with another setting.
+                Err(error) if !error.is_of_limit() && vm.state()?.script.skips_errors => {
+                    return Ok(Outcome { skipped_error: Some(error), ..take_changes(&vm, head)? });
+                }
+                step => step?,
+            };
             if !matches!(step, Step::Done(_)) {
                 host.reserve(vm.bytes());
             }

@@ -6,6 +6,9 @@ use mlua::chunk::Compiler;
 
 /// The size limit of a script's source. Source: Istio's `LuaConfig`.
 pub const CODE_BYTES_MAX: usize = 64 << 10;
+/// How the message of an exceeded limit begins. An error passes through the script as a string, so only its text can
+/// say that.
+pub const LIMIT_EXCEEDED: &str = "limit exceeded: ";
 /// The compiler recurses through up to 1,000 levels of nesting, which would take most of a thread's own stack.
 const COMPILER_STACK_BYTES: usize = 16 << 20;
 /// An error is shown as a problem of the proxy, and a script chooses its text.
@@ -16,6 +19,8 @@ const MESSAGE_BYTES_MAX: usize = 300;
 pub struct Script {
     name: String,
     code: String,
+    /// Whether an error only ends the run, as in Envoy. An exceeded limit fails the run in any case.
+    pub skips_errors: bool,
     /// Each filter chain has a copy of the script, and only the copy that creates a VM needs the bytecode.
     bytecode: OnceLock<Result<Vec<u8>, ScriptError>>,
 }
@@ -23,7 +28,7 @@ pub struct Script {
 impl Script {
     /// `name` is `NAMESPACE/NAME`. The source is compiled on its first use, so a syntax error fails each run.
     pub fn new(name: String, code: String) -> Self {
-        Self { name, code, bytecode: OnceLock::new() }
+        Self { name, code, skips_errors: false, bytecode: OnceLock::new() }
     }
 
     /// `NAMESPACE/NAME` of its resource.
@@ -90,12 +95,25 @@ pub struct ScriptError {
     pub message: String,
 }
 
+impl ScriptError {
+    /// Whether the run has exceeded a limit. A client can cause that, so it must never make the proxy skip a script.
+    pub(crate) fn is_of_limit(&self) -> bool {
+        // Luau writes the other two messages.
+        [LIMIT_EXCEEDED, "not enough memory", "stack overflow"].iter().any(|text| self.message.contains(text))
+    }
+}
+
+/// The error for a limit that a run has exceeded. `rule` states that limit.
+pub(crate) fn limit_exceeded(rule: &str) -> mlua::Error {
+    mlua::Error::runtime(format!("{LIMIT_EXCEEDED}{rule}"))
+}
+
 impl From<mlua::Error> for ScriptError {
     fn from(error: mlua::Error) -> Self {
         let is_syntax = matches!(error, mlua::Error::SyntaxError { .. });
         let text = match error {
             mlua::Error::CallbackError { cause, .. } => return Self::from((*cause).clone()),
-            mlua::Error::MemoryError(_) => "the script has exceeded its memory limit".to_owned(),
+            mlua::Error::MemoryError(_) => format!("{LIMIT_EXCEEDED}the script has reached its memory limit"),
             mlua::Error::RuntimeError(message) | mlua::Error::SyntaxError { message, .. } => message,
             other => other.to_string(),
         };

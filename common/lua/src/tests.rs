@@ -154,6 +154,33 @@ fn an_error_has_its_line_and_its_cause() {
 }
 
 #[test]
+fn a_script_can_skip_an_error_but_no_limit() {
+    for (statements, is_skipped) in [
+        ("error('no')", true),
+        ("h:trailers()", true),
+        ("h:httpCall('other', CALL, '', 1)", true),
+        ("for _ in h:bodyChunks() do error() end", true),
+        ("while true do end", false),
+        ("for _ in h:bodyChunks() do while true do end end", false),
+        ("local s = ('a'):rep(1e9)", false),
+        ("error(select(2, pcall(string.rep, 'a', 1e9)))", false),
+        ("local function f() return 1 + f() end f()", false),
+        ("while true do h:headers():replace('b', ('b'):rep(999)) end", false),
+        ("while true do h:httpCall('known', CALL, '', 1, true) end", false),
+        ("h:body():setBytes(('a'):rep(3e6))", false),
+        ("h:streamInfo():dynamicMetadata():set('a', 'b', ('a'):rep(3e6))", false),
+        ("local s = ('a'):rep(1e6) s:find(s:sub(5e5) .. 'b', 1, true)", false),
+    ] {
+        let code = format!("function envoy_on_request(h) h:headers():add('a', 1) {statements} end");
+        let mut script = Script::new("shop/a".to_owned(), code.replace("CALL", CALL));
+        script.skips_errors = true;
+        let result = fixture().run(&Arc::new(script), Head::Request { head: &request(), scheme: "http" });
+        let skipped = result.ok().map(|outcome| (outcome.skipped_error.is_some(), outcome.edits.headers.len()));
+        assert_eq!(skipped, is_skipped.then_some((true, 1)), "{statements}");
+    }
+}
+
+#[test]
 fn no_loop_outlasts_the_cpu_time() {
     let mut fixture = Fixture::new(Limits { cpu_time: Duration::from_millis(10), ..Limits::default() });
     for statements in [

@@ -26,6 +26,8 @@ pub const CLOSED_OUTBOUND_LISTENER: &str = "closed_outbound";
 /// A key in the `filter_context` of a Lua filter. Its value lists ports, separated by commas. The script gets only the
 /// requests to those ports, because one outbound listener serves all ports.
 pub const CALLED_PORTS_KEY: &str = "meshstore.called_ports";
+/// A key in the `filter_context` of a Lua filter. With any value, an error of the script does not fail its request.
+pub const SKIPS_ERRORS_KEY: &str = "meshstore.skips_errors";
 /// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
 /// The route of a host that no routing resource names. Source: Istio.

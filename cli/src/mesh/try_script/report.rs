@@ -53,11 +53,12 @@ pub(super) enum Action {
 }
 
 impl Report {
-    /// Names the script that has failed, with its line and its error.
+    /// Names the last script that has failed, with its line and its error.
     pub(super) fn failure(&self) -> Option<String> {
-        let run = self.runs.last()?;
-        let error = run.actions.last().filter(|action| matches!(action, Action::Fail { .. }))?;
-        Some(printable(&format!("{} {error}", run.script)).into_owned())
+        self.runs.iter().rev().find_map(|run| {
+            let error = run.actions.last().filter(|action| matches!(action, Action::Fail { .. }))?;
+            Some(printable(&format!("{} {error}", run.script)).into_owned())
+        })
     }
 
     /// Prints the runs that had an effect, and the result.

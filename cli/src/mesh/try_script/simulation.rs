@@ -42,7 +42,8 @@ pub(super) struct Client {
 }
 
 impl Simulation {
-    /// Runs the filters on the request, and in reverse order on the response. Stops at the first error.
+    /// Runs the filters on the request, and in reverse order on the response. Stops at the first error that is not
+    /// skipped.
     pub(super) async fn run(mut self, filters: &[Filter]) -> Report {
         let sandbox = Sandbox::new(Limits::default());
         let metadata = Metadata::default();
@@ -65,6 +66,8 @@ impl Simulation {
             }
             let mut actions = mem::take(&mut *recorder.actions.lock());
             actions.extend(Action::of_result(&result));
+            let skipped = result.as_ref().ok().and_then(|outcome| outcome.skipped_error.clone());
+            actions.extend(skipped.map(|ScriptError { line, message }| Action::Fail { line, message }));
             report.runs.push(Run { script: filter.script.name().to_owned(), on, actions });
             let Ok(outcome) = result else {
                 report.is_forwarded &= on == Direction::Response;

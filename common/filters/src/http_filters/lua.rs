@@ -8,7 +8,7 @@ use http::HeaderName;
 use lua::{CODE_BYTES_MAX, Edits, Script};
 use message::RequestHead;
 use proto::{envoy::extensions::filters::http::lua::v3::Lua, google::protobuf::Any};
-use types::names::CALLED_PORTS_KEY;
+use types::names::{CALLED_PORTS_KEY, SKIPS_ERRORS_KEY};
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::protobuf::{XdsError, inline, reject_unread_fields, struct_strings, unpack};
@@ -36,7 +36,9 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         return Err(XdsError::invalid(CODE_FIELD, format!("is longer than {CODE_BYTES_MAX} bytes")));
     }
     let code = String::from_utf8(code.into()).map_err(|error| XdsError::invalid(CODE_FIELD, error))?;
-    Ok(Arc::new(ScriptFilter { script: Arc::new(Script::new(name, code)), called_ports }))
+    let mut script = Script::new(name, code);
+    script.skips_errors = context.contains_key(SKIPS_ERRORS_KEY);
+    Ok(Arc::new(ScriptFilter { script: Arc::new(script), called_ports }))
 }
 
 impl HttpFilter for ScriptFilter {

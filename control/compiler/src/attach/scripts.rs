@@ -34,7 +34,12 @@ pub(super) fn attach(listeners: &mut [Listener], context: &MeshContext, proxy: &
             if phase != FilterType::Script {
                 listener.require_http(source.clone(), NEEDS_HTTP);
             }
-            let kind = FilterKind::Script(Script { phase, code: code.clone(), called_ports });
+            let kind = FilterKind::Script(Script {
+                phase,
+                code: code.clone(),
+                called_ports,
+                skips_errors: script.skips_errors,
+            });
             if let Some(filter) =
                 listener.add_filter(source.clone(), Traffic::Requests, kind).filter(|_| code.is_empty())
             {

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 
 use resources::{
     Id,
-    kinds::{telemetry::WorkloadMode, traffic_extension::TrafficExtension},
+    kinds::{
+        telemetry::WorkloadMode,
+        traffic_extension::{TrafficExtension, skips_errors},
+    },
 };
 
 use super::{Mesh, namespace_trust::is_confined_in, policies::applies_to};
@@ -16,6 +19,7 @@ use super::{Mesh, namespace_trust::is_confined_in, policies::applies_to};
 pub(crate) struct AppliedScript<'a> {
     pub(crate) id: &'a Id,
     pub(crate) spec: &'a TrafficExtension,
+    pub(crate) skips_errors: bool,
     pub(crate) is_beyond_quota: bool,
 }
 
@@ -63,6 +67,7 @@ pub(crate) fn scripts_of<'a>(
     let applied = found.into_iter().map(|(stored, spec)| AppliedScript {
         id: stored.id(),
         spec,
+        skips_errors: skips_errors(&stored.resource),
         is_beyond_quota: quota.excess(stored.id()).is_some(),
     });
     applied.collect()

@@ -117,6 +117,8 @@ pub struct Script {
     pub code: Arc<str>,
     /// On an outbound listener, the ports whose requests the script gets. Empty for all ports.
     pub called_ports: Vec<u32>,
+    /// Whether a message passes after an error of the script. Envoy always lets it pass.
+    pub skips_errors: bool,
 }
 
 impl Filter {

@@ -2,7 +2,7 @@
 
 use super::{
     FieldError, Id, Kind, Resource, ResourceCheck, authorization_policy, empty_fields, normalize::normalize, redaction,
-    strings,
+    strings, traffic_extension,
 };
 use crate::document::{DocumentIssue, Node};
 
@@ -25,8 +25,10 @@ impl Resource {
     pub fn validate(&self) -> [Vec<FieldError>; 2] {
         let mut check = ResourceCheck::new(&self.id);
         check.metadata(&self.labels);
-        if self.id.kind == Kind::AuthorizationPolicy {
-            authorization_policy::validate_dry_run(self, &mut check);
+        match self.id.kind {
+            Kind::AuthorizationPolicy => authorization_policy::validate_dry_run(self, &mut check),
+            Kind::TrafficExtension => traffic_extension::validate_on_error(self, &mut check),
+            _ => {}
         }
         self.spec.validate(&mut check);
         check.into_errors_and_warnings()

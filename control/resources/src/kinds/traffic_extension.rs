@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    ConfigKind, KindNames,
+    ConfigKind, KindNames, Resource,
     check::ResourceCheck,
     other_kinds::NO_WEBASSEMBLY,
     peer_authentication::MatchLabels,
@@ -18,6 +18,8 @@ use crate::document::{
     field::{enumeration, message},
 };
 
+/// What an error of the script does: `fail` its request, or `skip` the rest of the script.
+const ON_ERROR_ANNOTATION: &str = "meshstore.io/on-error";
 const ENTRY_POINTS: [&str; 2] = ["envoy_on_request", "envoy_on_response"];
 /// Maximum number of entries of `match`, and of all their ports. A pod gets filter chains for each port.
 const MATCHES_MAX: usize = 16;
@@ -27,6 +29,9 @@ message! {
     ///
     /// All scripts that apply to a request run: by phase, then by priority, then the oldest first. A proxy that cannot
     /// run a script fails the script's requests. Proxyless gRPC runs no script, and Envoy runs no script of a tenant.
+    ///
+    /// An error of the script gives status 500. With the annotation `meshstore.io/on-error: skip`, the message is
+    /// forwarded instead, as in Envoy. An exceeded limit always gives status 500.
     ///
     /// The tenants of a namespace may have 16 scripts, with 128 KiB in total. A proxy has a copy of a script for each
     /// filter chain, and the copies of tenants' scripts may take 4 MiB.
@@ -143,6 +148,19 @@ impl TrafficExtension {
     }
 }
 
+/// Whether an error of the resource's script lets the message pass.
+pub fn skips_errors(resource: &Resource) -> bool {
+    resource.annotations.get(ON_ERROR_ANNOTATION).is_some_and(|value| value == "skip")
+}
+
+pub(super) fn validate_on_error(resource: &Resource, check: &mut ResourceCheck) {
+    let value = resource.annotations.get(ON_ERROR_ANNOTATION);
+    if let Some(value) = value.filter(|value| !["fail", "skip"].contains(&value.as_str())) {
+        let field = format!("metadata.annotations.{ON_ERROR_ANNOTATION}");
+        check.error(field, format!("{value:?} is not a way to handle an error"), "use \"fail\" or \"skip\"");
+    }
+}
+
 impl ConfigKind for TrafficExtension {
     const NAMES: KindNames = KindNames {
         kind: "TrafficExtension",
@@ -183,6 +201,19 @@ mod tests {
         ] {
             let [errors, _] = parsed(KIND, &format!("{{lua: {{inlineCode: \"{code}\"}}}}")).validate();
             assert!(expected.map_or(errors.is_empty(), |part| errors[0].message.contains(part)), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn the_annotation_for_errors_has_two_values() {
+        for (value, expected) in [("skip", (true, 0)), ("fail", (false, 0)), ("true", (false, 1))] {
+            let text = format!(
+                "{{apiVersion: extensions.istio.io/v1alpha1, kind: {KIND}, spec: {{lua: {{inlineCode: envoy_on_request()}}}}, \
+                 metadata: {{name: a, annotations: {{meshstore.io/on-error: '{value}'}}}}}}"
+            );
+            let (found, _) = parse(&[SourceText { name: String::new(), text }], "default");
+            let [errors, _] = found[0].validate();
+            assert_eq!((super::skips_errors(&found[0].resource), errors.len()), expected, "{value}");
         }
     }
 

@@ -97,6 +97,7 @@ requests:
 # Phases and priorities
 - gateway GET lua.test/ => 200 ">x-order:authn, high, low, stats, last" "x-order:last, stats, low, high, authn"
 # Errors
+- gateway GET lua.test/ x-skipped:1 => 200 v2 >x-skipped:before
 - request: gateway GET lua.test/fail => 500 upstreams:none
   difference: Envoy forwards the request after an error.
 - request: gateway GET lua.test/late => 500 upstreams:v2
@@ -319,13 +320,19 @@ spec:
 ---
 apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension
-metadata: {name: stats}
+metadata: {name: stats, annotations: {meshstore.io/on-error: skip}}
 spec:
   phase: STATS
   lua:
     inlineCode: |
       function envoy_on_response(handle) handle:headers():add("x-order", "stats") end
-      envoy_on_request = envoy_on_response
+      function envoy_on_request(handle)
+        envoy_on_response(handle)
+        if handle:headers():get("x-skipped") then
+          handle:headers():replace("x-skipped", "before")
+          error("skipped")
+        end
+      end
 ---
 apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension

@@ -8,7 +8,7 @@ use proto::envoy::{
     extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
 };
 use resources::StoredResource;
-use types::names::CALLED_PORTS_KEY;
+use types::names::{CALLED_PORTS_KEY, SKIPS_ERRORS_KEY};
 
 use super::NEEDS_HTTP;
 use crate::{
@@ -144,6 +144,15 @@ fn scripts_beyond_a_bound_fail_their_requests() {
         let config = compile(by_editor(&scripts, ports), &gateway());
         assert_eq!(chains_with(&config, reason).len(), ports, "{reason}");
         assert!(filter_names(&config).contains(&format!("s{last} fault")), "{}", filter_names(&config));
+    }
+}
+
+#[test]
+fn a_closed_script_skips_no_error() {
+    let text = "{apiVersion: extensions.istio.io/v1alpha1, kind: TrafficExtension, spec: SPEC, \
+                metadata: {name: a, annotations: {meshstore.io/on-error: skip}}}";
+    for (spec, chains) in [("{lua: {inlineCode: envoy_on_request()}}", 3), ("{}", 0)] {
+        assert_eq!(chains_with(&compile(mesh(&text.replace("SPEC", spec)), &pod()), SKIPS_ERRORS_KEY).len(), chains);
     }
 }
 

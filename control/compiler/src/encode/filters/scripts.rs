@@ -5,7 +5,7 @@ use proto::envoy::{
     config::core::v3::{DataSource, data_source::Specifier},
     extensions::filters::http::lua::v3::Lua,
 };
-use types::names::CALLED_PORTS_KEY;
+use types::names::{CALLED_PORTS_KEY, SKIPS_ERRORS_KEY};
 
 use super::NamedFilter;
 use crate::encode::wire::{fields, string_value};
@@ -23,11 +23,14 @@ pub(super) fn encode(source: &Source, script: &Script, closed: Option<&Closed>, 
         Some(closed) => (failing_code(&closed.reason.message, client), &[][..]),
     };
     let list = called_ports.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let mut context = Vec::from_iter((!list.is_empty()).then(|| (CALLED_PORTS_KEY, string_value(&list))));
+    // A closed script fails by an error, which must not be skipped.
+    context.extend((script.skips_errors && closed.is_none()).then(|| (SKIPS_ERRORS_KEY, string_value("true"))));
     let (namespace, name) = source.names();
     let config = Lua {
         default_source_code: Some(DataSource { specifier: Some(Specifier::InlineString(code)), ..Default::default() }),
         stat_prefix: format!("{namespace}/{name}"),
-        filter_context: (!list.is_empty()).then(|| fields([(CALLED_PORTS_KEY, string_value(&list))])),
+        filter_context: (!context.is_empty()).then(|| fields(context)),
         ..Default::default()
     };
     NamedFilter::new(&filter_name(source), &config)

@@ -2,7 +2,7 @@
 //! API.
 //!
 //! - A script that fails gives status 500. The message that it has worked on is never forwarded, or is aborted if
-//!   `bodyChunks()` has forwarded a part of it.
+//!   `bodyChunks()` has forwarded a part of it. An error that a script skips is only reported.
 //! - A body is read only if a script asks for it. The proxy alone decides how a message is framed.
 //! - A changed request is routed again. If a script has moved it, the filters before that script check it again.
 
@@ -88,14 +88,18 @@ impl Stop {
     fn report(self, shared: &ProxyShared, script: &Arc<Script>) -> Failure {
         match self {
             Self::Script(error) => {
-                shared.telemetry.proxy_stats.script_errors.add();
-                shared.scripts.record_failure(script, error, Instant::now());
+                record_error(shared, script, error);
                 Failure::of_script()
             }
             Self::BodyTooLarge => body_too_large(Some(source(script))),
             Self::Other(failure) => failure,
         }
     }
+}
+
+fn record_error(shared: &ProxyShared, script: &Arc<Script>, error: ScriptError) {
+    shared.telemetry.proxy_stats.script_errors.add();
+    shared.scripts.record_failure(script, error, Instant::now());
 }
 
 fn source(script: &Script) -> String {
@@ -138,6 +142,9 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
     let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
     let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
     reserved.resize(metadata.bytes());
+    if let Ok(Outcome { skipped_error: Some(error), .. }) = &outcome {
+        record_error(&connection.shared, script, error.clone());
+    }
     outcome
 }
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use filters::RequestView;
-use lua::{HttpCall, Reply};
+use lua::{HttpCall, LIMIT_EXCEEDED, Reply};
 use message::known::HOPS;
 use types::names::{ClusterName, HTTP_PROXY_ROUTES};
 use xds::{Route, Routes};
@@ -38,8 +38,7 @@ const HOST_BYTES_MAX: usize = 253;
 pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCall) -> Result<Option<Reply>, String> {
     let (host, port) = destination(&call.cluster).ok_or("httpCall needs a cluster outbound|PORT|SUBSET|HOST")?;
     if hops > CALLING_HOPS_MAX {
-        return Err("httpCall cannot continue what may be a loop: the request has passed too many gateways or scripts"
-            .to_owned());
+        return Err(format!("{LIMIT_EXCEEDED}httpCall may be in a loop, because its request has passed too many hops"));
     }
     let authority = format!("{host}:{port}");
     let snapshot = match connection.shared.load_host(&authority).await {
@@ -70,7 +69,9 @@ pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCa
     let read = response.body.read_whole(connection.shared.limits.script_body_bytes_max).await;
     match read {
         Ok(body) => Ok(Some(Reply { head: response.head, body })),
-        Err(BodyError::TooLarge) => Err("the response to httpCall exceeds the limit script-body-bytes-max".to_owned()),
+        Err(BodyError::TooLarge) => {
+            Err(format!("{LIMIT_EXCEEDED}the response to httpCall is above script-body-bytes-max"))
+        }
         Err(error) => Ok(Some(reply_of(&Failure::of_response_body(&error).unwrap_or(Failure::BrokenResponse)))),
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 use lua::{Outcome, Script, SuspendedRun};
 
-use super::{host::ScriptHost, local_reply};
+use super::{host::ScriptHost, local_reply, record_error};
 use crate::{
     body::{ChunkFilter, Filtering},
     http::{
@@ -59,7 +59,10 @@ impl ChunkFilter for ChunkReader {
             let sandbox = shared.scripts.sandbox(connection.worker, &shared.limits);
             let stop = match sandbox.resume(self.run, chunk.clone(), is_last, &mut host).await {
                 Ok(Outcome { reply: Some(reply), .. }) => local_reply(&self.method, &self.script, reply),
-                Ok(Outcome { body, suspended, .. }) => {
+                Ok(Outcome { body, suspended, skipped_error, .. }) => {
+                    if let Some(error) = skipped_error {
+                        record_error(shared, &self.script, error);
+                    }
                     let chunk = body.unwrap_or(chunk);
                     let Some(run) = suspended else { return Some((chunk, None)) };
                     self.run = run;

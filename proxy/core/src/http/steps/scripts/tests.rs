@@ -16,7 +16,7 @@ use proto::{
     },
     google::protobuf::{Any, Struct, UInt32Value, Value, value::Kind},
 };
-use types::names::CALLED_PORTS_KEY;
+use types::names::{CALLED_PORTS_KEY, SKIPS_ERRORS_KEY};
 
 use super::{super::testing::*, *};
 use crate::{
@@ -379,5 +379,18 @@ async fn a_response_streams_through_its_script() {
         let response = request.finish(Ok(direct_reply(StatusCode::OK, "old".into(), false))).await;
         let body = response.body.collect().await.ok().map(http_body_util::Collected::to_bytes);
         assert_eq!(body.as_deref(), expected.map(str::as_bytes), "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_skipped_error_is_reported_and_a_client_cannot_cause_one_by_its_hops() {
+    let call = "h:httpCall('outbound|80||b', {[':method'] = 'GET', [':path'] = '/', host = 'b'}, '', 100)";
+    let setting = Value { kind: Some(Kind::StringValue("true".to_owned())) };
+    let filter_context = Some(Struct { fields: [(SKIPS_ERRORS_KEY.to_owned(), setting)].into() });
+    let skipping = pack(&Lua { filter_context, ..filters::protobuf::unpack(&script("a", "request", call)).unwrap() });
+    for (hops, status) in [(0, None), (6, Some(500))] {
+        let mut request = exchange(inbound(vec![skipping.clone()]), &format!("{GET}\nx-meshstore-hops: {hops}"));
+        assert_eq!(pass_all(&mut request).await, status);
+        assert_eq!(request.connection.shared.scripts.problems(Instant::now()).len(), 1);
     }
 }
