@@ -19,13 +19,16 @@ mod head;
 mod host;
 mod metadata;
 mod sandbox;
+mod scan;
 mod script;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod vm;
 
 pub use head::{Edits, Head};
 pub use host::{Host, HttpCall, Limits, LogLevel, Reply, Stream, Target};
 pub use metadata::Metadata;
 pub use sandbox::{Outcome, Sandbox, SuspendedRun};
+pub use scan::Scan;
 pub use script::{CODE_BYTES_MAX, LIMIT_EXCEEDED, Script, ScriptError, check_syntax};

@@ -77,6 +77,9 @@ local live, body, is_body_read, chunk, has_last_chunk
 -- A long stream may create any number of objects, so `live` must not keep them from the garbage collector.
 local weak_keys = { __mode = "k" }
 
+-- The methods of all classes, for the warnings about a script.
+local method_names = {}
+
 -- Returns a constructor. `of_host` names the methods that are functions of the host, and `methods` has the others.
 local function class(class_name, of_host, methods, iterate)
 	for _, name in of_host do
@@ -94,6 +97,7 @@ local function class(class_name, of_host, methods, iterate)
 	end
 	for name, method in methods do
 		methods[name] = guarded(name, method)
+		method_names[#method_names + 1] = name
 	end
 	setmetatable(methods, {
 		__index = function(_, name)
@@ -291,4 +295,4 @@ local function current_line(thread)
 	return nil
 end
 
-return run, current_line
+return run, current_line, method_names

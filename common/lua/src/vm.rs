@@ -1,10 +1,13 @@
 //! One Luau VM, with one script loaded. Each run is a coroutine, which yields when it has to wait.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    collections::HashSet,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
 use mlua::{
-    AppDataRefMut, FromLuaMulti, Function, Lua, LuaOptions, MultiValue, StdLib, Thread, Value, VmState,
+    AppDataRefMut, FromLuaMulti, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Thread, Value, VmState,
     chunk::{ChunkMode, Compiler},
 };
 
@@ -29,6 +32,7 @@ pub(crate) struct Vm {
     /// The functions `run` and `current_line` of the prelude.
     run: Function,
     current_line: Function,
+    method_names: Table,
     /// The heap after the last full garbage collection.
     live_bytes: usize,
     lua: Lua,
@@ -70,13 +74,30 @@ impl Vm {
         let load =
             |name: &str, bytecode: &[u8]| lua.load(bytecode).set_name(name).set_mode(ChunkMode::Binary).into_function();
         let prelude = load("=prelude", PRELUDE.as_ref().map_err(Clone::clone)?)?;
-        let (run, current_line) = prelude.call((api::functions(&lua)?, load("=script", script.bytecode()?)?))?;
+        let (run, current_line, method_names) =
+            prelude.call((api::functions(&lua)?, load("=script", script.bytecode()?)?))?;
         // For mlua, a limit of 0 means no limit.
         lua.set_memory_limit(limits.memory_bytes.clamp(1, isize::MAX.cast_unsigned()))?;
         lua.set_interrupt(|lua| {
             lua.app_data_mut::<Clock>().map_or(Ok(VmState::Continue), |mut clock| clock.interrupt())
         });
-        Ok(Self { script, run, current_line, live_bytes: 0, lua })
+        Ok(Self { script, run, current_line, method_names, live_bytes: 0, lua })
+    }
+
+    /// All that a script can use: each global, each function of a library as `os.time`, and each method as `:get`.
+    pub(crate) fn names(&self) -> mlua::Result<HashSet<String>> {
+        let mut names = HashSet::new();
+        for method in self.method_names.sequence_values::<String>() {
+            names.insert(format!(":{}", method?));
+        }
+        self.lua.globals().for_each(|name: String, value: Value| {
+            for member in value.as_table().into_iter().flat_map(Table::pairs::<String, Value>) {
+                names.insert(format!("{name}.{}", member?.0));
+            }
+            names.insert(name);
+            Ok(())
+        })?;
+        Ok(names)
     }
 
     /// Whether the script is known to have no such entry point.

@@ -13,6 +13,7 @@ pub(super) mod policies;
 mod rate_limit;
 mod rollout;
 mod route_settings;
+mod script;
 mod services;
 mod telemetry;
 mod virtual_service;
@@ -126,6 +127,7 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
         }
         Spec::TrafficExtension(extension) => {
             policies::check_targets(extension.scope(), stored.id(), &mesh.snapshot, references);
+            script::check(stored.id(), extension.code(), mesh, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
         Spec::Ingress(_) => ingress::check(stored, translator, references),

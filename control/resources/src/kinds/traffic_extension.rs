@@ -1,6 +1,7 @@
 //! Istio's `TrafficExtension`, with Lua. Source: `extensions/v1alpha1/traffic_extension.proto` in istio/api.
 //!
-//! Validation compiles a script to find syntax errors. It never runs the script.
+//! Validation compiles a script to find syntax errors, and scans it for what the sandbox lacks. It never runs the
+//! script.
 
 use std::cmp::Reverse;
 
@@ -144,6 +145,10 @@ impl TrafficExtension {
         } else if !ENTRY_POINTS.iter().any(|name| code.contains(name)) {
             let suggestion = format!("define the function {}", ENTRY_POINTS.join(" or "));
             check.error(field, "the script has no entry point, so it would never run", suggestion);
+        } else {
+            for warning in lua::Scan::new(code).warnings() {
+                check.warn(field, format!("the script fails when it reaches {warning}"), "");
+            }
         }
     }
 }
@@ -202,6 +207,15 @@ mod tests {
             let [errors, _] = parsed(KIND, &format!("{{lua: {{inlineCode: \"{code}\"}}}}")).validate();
             assert!(expected.map_or(errors.is_empty(), |part| errors[0].message.contains(part)), "{errors:?}");
         }
+    }
+
+    #[test]
+    fn a_missing_method_is_a_warning() {
+        let spec = r#"{lua: {inlineCode: "function envoy_on_request(h)\nh:trailers() end"}}"#;
+        let [errors, warnings] = parsed(KIND, spec).validate();
+        assert_eq!(errors, []);
+        let expected = "the script fails when it reaches line 2: the built-in proxy has no method trailers()";
+        assert_eq!(warnings[0].message, expected);
     }
 
     #[test]
