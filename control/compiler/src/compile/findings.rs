@@ -8,7 +8,7 @@ pub(super) type Names = OrderedMap<String, usize>;
 /// What a compiled result needs, and what it leaves unenforced.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
-    /// Whether the result needs the clusters of all hosts. [`Self::hosts`] is empty then.
+    /// Whether the result needs the clusters of all hosts. [`Self::hosts`] may be empty then.
     pub(super) needs_all_hosts: bool,
     /// The hosts whose clusters it needs.
     pub(super) hosts: Names,

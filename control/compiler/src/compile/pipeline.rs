@@ -58,14 +58,19 @@ pub(super) fn listeners(
     }
     let confinement = Confinement::of(context, proxy);
     let mut listeners = confinement.listeners(listeners);
+    let mut calls_any_host = false;
     for filter in listeners.iter().flat_map(|listener| &listener.filters) {
         match (&filter.closed, &*filter.kind) {
             (Some(closed), _) if closed.cause == Cause::Unsupported => {
                 findings.unenforced.add_all(reported_name(filter));
             }
             (None, FilterKind::Script(script)) if proxy.node_type == NodeType::Gateway => {
-                let called = called_by(&filter.source, &script.code).filter_map(|to| confinement.destination(to));
-                findings.hosts.add_all(called.map(|to| to.host.clone()));
+                for (_, cluster) in lua::Scan::new(&script.code).calls() {
+                    calls_any_host |= cluster.is_none() && confinement.may_call_any_host(&filter.source);
+                    let called =
+                        cluster.and_then(|name| confinement.destination(destination_of(&filter.source, name)?));
+                    findings.hosts.add_all(called.map(|to| to.host.clone()));
+                }
             }
             _ => {}
         }
@@ -74,6 +79,8 @@ pub(super) fn listeners(
         findings.unenforced.add_all([format!("the UDPRoute of listener {}", names::listener(&closed))]);
     }
     findings.refer_to(registry_hosts(listeners.iter().flat_map(|listener| listener.destinations())));
+    // Unlike a sidecar, a gateway loads no host while a request waits. So it needs each cluster that a script may name.
+    findings.needs_all_hosts = calls_any_host;
     let mut encoded = encode::listeners::encode(&listeners, context, proxy);
     // A proxyless gRPC client has no outbound listener in which a script could be closed.
     let scripts = || scripts_of(context, &proxy.namespace, &proxy.labels);
@@ -104,13 +111,10 @@ fn registry_hosts<'a>(destinations: impl Iterator<Item = &'a Destination>) -> im
     destinations.filter(|destination| destination.is_in_registry()).map(|destination| &destination.host)
 }
 
-/// The hosts whose clusters occur literally in a script. The gateway gets them, so that `httpCall` finds them.
-fn called_by(source: &Source, code: &str) -> impl Iterator<Item = Destination> {
-    code.split(['"', '\'', '[', ']']).filter_map(|word| match ClusterName::parse(word)? {
-        // Naming one cluster of a host gives the proxy the clusters of all its subsets.
-        ClusterName::Outbound { port, host, .. } => Some(Destination::new(source.clone(), host, port)),
-        ClusterName::Inbound(_) => None,
-    })
+/// The destination of a script's call to this cluster. A proxy gets the clusters of all subsets of its host.
+fn destination_of(source: &Source, cluster: &str) -> Option<Destination> {
+    let ClusterName::Outbound { port, host, .. } = ClusterName::parse(cluster)? else { return None };
+    Some(Destination::new(source.clone(), host, port))
 }
 
 /// Compiles routes for one proxy. In its methods, `gateway` and `port` are the fields of a [`Placement`].

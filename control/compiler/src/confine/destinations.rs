@@ -35,6 +35,11 @@ impl Confinement<'_> {
         self.confine_destination(&mut destination, Call::default()).ok().map(|()| Confined(destination))
     }
 
+    /// Whether `source` may call any host that the proxy sees, so that it can choose one at run time.
+    pub(crate) fn may_call_any_host(self, source: &Source) -> bool {
+        self.tenant(source).is_none()
+    }
+
     pub(super) fn confine_destination(self, destination: &mut Destination, call: Call<'_>) -> Result<(), Reason> {
         let Destination { source, host, endpoints, .. } = destination;
         for source in [&*source].into_iter().chain(call.root) {

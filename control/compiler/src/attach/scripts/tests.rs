@@ -163,15 +163,23 @@ fn a_substitute_without_code_fails_its_requests() {
 }
 
 #[test]
-fn a_gateway_gets_the_visible_clusters_that_its_scripts_name() {
+fn a_gateway_gets_the_visible_clusters_that_its_scripts_may_name() {
     let entry = |name: &str, export_to: &str| {
         let ports = "resolution: DNS, ports: [{number: 80, name: http, protocol: HTTP}]";
         let spec = format!("hosts: [{name}.test], exportTo: ['{export_to}'], {ports}");
         istio("ServiceEntry", &format!("other/{name}"), &spec)
     };
-    let calls = script("a", "", r#"f("outbound|80||named.test", "outbound|80||hidden.test")"#);
-    let text = [servers(1), entry("named", "*"), entry("hidden", "."), entry("unnamed", "*"), calls].concat();
-    let config = compile(mesh(&text), &Proxy { on_demand: Some(OnDemandState::new(0)), ..gateway() });
-    let has = |name| config.resources(ResourceType::Cluster).get(&format!("outbound|80||{name}.test")).is_some();
-    assert_eq!(["named", "hidden", "unnamed"].map(has), [true, false, false]);
+    let literals = r#"handle:httpCall("outbound|80||named.test", {}) handle:httpCall("outbound|80||hidden.test", {})"#;
+    let built = r#"handle:httpCall("outbound|80||" .. host, {})"#;
+    for (name, code, expected) in [
+        ("a", literals, [true, false, false]),
+        ("a", built, [true, false, true]),
+        ("other/a", built, [false, false, false]),
+    ] {
+        let entries = [entry("named", "*"), entry("hidden", "."), entry("unnamed", "*")].concat();
+        let text = [servers(1), entries, script(name, "", code)].concat();
+        let config = compile(mesh(&text), &Proxy { on_demand: Some(OnDemandState::new(0)), ..gateway() });
+        let has = |name| config.resources(ResourceType::Cluster).get(&format!("outbound|80||{name}.test")).is_some();
+        assert_eq!(["named", "hidden", "unnamed"].map(has), expected, "{name}: {code}");
+    }
 }
