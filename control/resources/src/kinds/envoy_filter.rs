@@ -6,7 +6,6 @@ use crate::document::{Node, Value};
 
 /// A part of a type URL, and what replaces such a filter.
 const REPLACEMENTS: &[(&[&str], &str)] = &[
-    (&[".lua."], "for Lua, use a TrafficExtension"),
     (&[".lua.", ".header_mutation."], "for headers, use headers of a ProxySettings"),
     (&[".compressor."], "use compression of a ProxySettings"),
     (&[".http.buffer."], "use maxRequestBodyBytes of a ProxySettings"),
@@ -26,24 +25,35 @@ pub(crate) fn replacements(kind: &str, document: &Node, default_namespace: &str)
     if kind != "EnvoyFilter" {
         return String::new();
     }
-    if let Some(yaml) = inline_lua::convert(document, default_namespace) {
-        return format!(
-            "use a TrafficExtension as follows, and test it by `mesh try-script`, because it gets only a subset of \
-             Envoy's API; for fixed headers, use headers of a ProxySettings\n{yaml}"
-        );
-    }
+    let reason = match inline_lua::convert(document, default_namespace) {
+        Ok(yaml) => {
+            return format!(
+                "use a TrafficExtension as follows, and test it by `mesh try-script`, because it gets only a subset of \
+                 Envoy's API; for fixed headers, use headers of a ProxySettings\n{yaml}"
+            );
+        }
+        Err(reason) => reason,
+    };
     let is_used = |parts: &[&str]| parts.iter().any(|part| has_type(document, part));
-    let found: Vec<_> = REPLACEMENTS.iter().filter(|(parts, _)| is_used(parts)).map(|(_, advice)| *advice).collect();
-    found.join("; ")
+    // The older syntaxes have no type.
+    let has_lua = is_used(&[".lua."]) || has_field(document, &|_, text| text.contains("envoy_on_re"));
+    let for_lua = format!("for Lua, write a TrafficExtension by hand, because {reason}");
+    let others = REPLACEMENTS.iter().filter(|(parts, _)| is_used(parts)).map(|(_, advice)| *advice);
+    has_lua.then_some(&*for_lua).into_iter().chain(others).collect::<Vec<_>>().join("; ")
 }
 
-/// A `TypedStruct` names its real type in `type_url`. The parser limits the depth of the recursion.
-fn has_type(node: &Node, part: &str) -> bool {
+/// A `TypedStruct` names its real type in `type_url`.
+fn has_type(document: &Node, part: &str) -> bool {
+    has_field(document, &|key, url| ["@type", "type_url", "typeUrl"].contains(&key) && url.contains(part))
+}
+
+/// Whether `matches` accepts the key and the text of any field. The parser limits the depth of the recursion.
+fn has_field(node: &Node, matches: &dyn Fn(&str, &str) -> bool) -> bool {
     match &node.value {
-        Value::List(items) => items.iter().any(|item| has_type(item, part)),
+        Value::List(items) => items.iter().any(|item| has_field(item, matches)),
         Value::Map(entries) => entries.iter().any(|entry| match entry.node.text() {
-            Some(url) => ["@type", "type_url", "typeUrl"].contains(&entry.key.as_str()) && url.contains(part),
-            None => has_type(&entry.node, part),
+            Some(text) => matches(&entry.key, text),
+            None => has_field(&entry.node, matches),
         }),
         _ => false,
     }
@@ -56,7 +66,7 @@ mod tests {
     #[test]
     fn a_rejected_envoy_filter_names_its_replacement() {
         for (key, filter, expected) in [
-            ("'@type'", "http.lua.v3.Lua", Some("a TrafficExtension")),
+            ("'@type'", "http.lua.v3.Lua", Some("a TrafficExtension by hand, because it has no name")),
             ("'@type'", "http.lua.v3.Lua", Some("headers of a ProxySettings")),
             ("'@type'", "listener.proxy_protocol.v3.ProxyProtocol", Some("connection.proxyProtocol")),
             ("type_url", "http.local_ratelimit.v3.LocalRateLimit", Some("a RateLimit")),
