@@ -73,13 +73,14 @@ async fn a_session_follows_its_endpoint_and_its_permission() {
 /// The number of the server that responds to a client. The client asks again until one does.
 async fn server_of(client: &UdpSocket) -> u8 {
     let mut number = [0];
-    for _ in 0..100 {
+    let mut attempts = 0..100;
+    loop {
+        assert!(attempts.next().is_some(), "no server responds");
         client.send(b"?").await.unwrap();
         if let Ok(Ok(_)) = timeout(Duration::from_millis(200), client.recv(&mut number)).await {
             return number[0];
         }
     }
-    panic!("no server responds");
 }
 
 #[tokio::test(flavor = "multi_thread")]
