@@ -231,10 +231,7 @@ impl AcceptLoop {
             && chain.as_ref().is_none_or(|chain| chain.tls.is_some())
             && has_mtls(config)
         {
-            let rejection = CloseReason::PlainText(address.ip());
-            let client = self.downstream((address, local), &Io::Plain(stream), None, None);
-            self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
-            return Err(rejection);
+            return Err(self.reject_plaintext(config, stream, (address, local)));
         }
         let chain = chain.ok_or(CloseReason::NoChain)?;
         let destination = self
@@ -455,6 +452,19 @@ impl AcceptLoop {
         };
         let io = Io::Tls(Box::new(Revocable::new(TlsSocket::new(stream), None)));
         Ok(Some(SecuredConnection { io, tls_session, identity, certificate, binding, server_name, metadata }))
+    }
+
+    /// Reports a plaintext connection to a port that requires mTLS, and closes it.
+    fn reject_plaintext(
+        &self,
+        config: &ListenerConfig,
+        stream: TcpStream,
+        addresses: (SocketAddr, SocketAddr),
+    ) -> CloseReason {
+        let rejection = CloseReason::PlainText(addresses.0.ip());
+        let client = self.downstream(addresses, &Io::Plain(stream), None, None);
+        self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
+        rejection
     }
 
     fn count_edge_handshake(&self, failure: Option<&io::Error>) {
