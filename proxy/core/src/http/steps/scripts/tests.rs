@@ -370,7 +370,7 @@ async fn the_endpoint_never_gets_the_whole_of_a_rejected_body() {
 #[tokio::test]
 async fn a_response_streams_through_its_script() {
     for (code, expected) in [
-        ("for c in h:bodyChunks() do c:setBytes('newer') end", Some("newer")),
+        ("h:headers():remove('content-length') for c in h:bodyChunks() do c:setBytes('newer') end", Some("newer")),
         ("h:headers():replace(':status', 204) for c in h:bodyChunks() do error() end", Some("")),
         ("for c in h:bodyChunks() do error() end", None),
     ] {
