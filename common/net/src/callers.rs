@@ -61,7 +61,7 @@ types::limits! {
         /// a total of twice `caller-bytes-max` beside it.
         pub callers_bytes_max: usize = 512 << 20,
         /// Calls of one caller that build a response at the same time. Watches and other long-lived calls do not count.
-        pub caller_calls_max: usize = 12,
+        pub caller_calls_max: usize = 8,
         /// The same for a user. One response to a user can have the configuration of the whole mesh.
         pub user_calls_max: usize = 3,
         /// How long a response may wait for its client. After that its stream ends.
