@@ -65,12 +65,10 @@ impl KubernetesCluster {
         (self.api.clone(), self.settings.namespace.clone())
     }
 
-    /// Fails while other servers reach the API server, and this one does not.
+    /// Fails while the admission webhooks start, and while only other servers reach the API server.
     pub(super) fn readiness(&self) -> ReadinessCheck {
         let health = Arc::clone(&self.api_health);
-        ReadinessCheck::new(move || {
-            health.is_isolated().then_some("only other members reach the Kubernetes API server")
-        })
+        ReadinessCheck::new(move || health.unready_reason())
     }
 
     pub(super) fn pod_attestor(&self) -> Arc<dyn PodAttestor> {

@@ -6,6 +6,7 @@
 
 use std::{
     convert::Infallible,
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -39,7 +40,10 @@ pub struct ApiHealth {
     reasons: Mutex<Vec<Weak<str>>>,
     /// Has a token while this member syncs.
     tenures: TaskTracker,
+    /// Whether this member has lost the API server while another member syncs.
     is_isolated: AtomicBool,
+    /// Whether the webhooks have listed their caches, or have waited too long for them.
+    has_started: AtomicBool,
 }
 
 /// The consecutive failures of one request that is repeated, such as the watch of a kind.
@@ -72,10 +76,24 @@ impl Failures {
 }
 
 impl ApiHealth {
-    /// Whether this member has lost the API server while another member syncs. It is then not ready, so that the API
-    /// server and new proxies call the others. During an outage of the API server itself, all members stay ready.
-    pub fn is_isolated(&self) -> bool {
-        self.is_isolated.load(Ordering::Relaxed)
+    /// Why this member is not ready, so that the API server and new proxies call the others. During an outage of the
+    /// API server itself, all members stay ready.
+    pub fn unready_reason(&self) -> Option<&'static str> {
+        if !self.has_started.load(Ordering::Relaxed) {
+            return Some("the admission webhooks are starting");
+        }
+        self.is_isolated.load(Ordering::Relaxed).then_some("only other members reach the Kubernetes API server")
+    }
+
+    /// Keeps this member unready until the `caches` of its webhooks are filled, because an admission would wait for
+    /// them. After [`STALE_AFTER`] the member is ready in any case, because proxies need it without the webhooks.
+    pub(crate) async fn start_with(&self, caches: impl Future<Output = ()>) {
+        let mut caches = pin!(caches);
+        let is_late = timeout(STALE_AFTER, &mut caches).await.is_err();
+        self.has_started.store(true, Ordering::Relaxed);
+        if is_late {
+            caches.await;
+        }
     }
 
     /// Why a watch is stale. `None` if none is.
@@ -130,5 +148,28 @@ pub(crate) async fn probe(api: &kube::Client, store: &Client, health: &ApiHealth
         let is_isolated = has_given_up && store.lock_candidates(LOCK).await.is_ok_and(|count| count > 0);
         health.is_isolated.store(is_isolated, Ordering::Relaxed);
         sleep(PROBE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_is_ready_once_its_webhooks_serve_or_are_late() {
+        for (listing_time, ready_after) in [(3, 3), (60, 15)] {
+            let health = ApiHealth::default();
+            let listing_time = Duration::from_secs(listing_time);
+            let started = Instant::now();
+            let ready = async {
+                while health.unready_reason().is_some() {
+                    sleep(Duration::from_millis(100)).await;
+                }
+                started.elapsed().as_secs()
+            };
+            let ((), ready) = tokio::join!(health.start_with(sleep(listing_time)), ready);
+            assert_eq!(ready, ready_after);
+            assert!(started.elapsed() >= listing_time, "the webhooks never serve with empty caches");
+        }
     }
 }

@@ -15,7 +15,10 @@ mod review;
 use std::{convert::Infallible, io, net::TcpListener, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join},
+};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, service::Service};
@@ -80,8 +83,8 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
     };
     let serve = async {
         // With empty caches, a sidecar would not get the resources of its namespace.
-        stop.run_until_cancelled(webhooks.namespaces.wait_until_ready()).await;
-        stop.run_until_cancelled(webhooks.limit_ranges.wait_until_ready()).await;
+        let caches = join(webhooks.namespaces.wait_until_ready(), webhooks.limit_ranges.wait_until_ready());
+        stop.run_until_cancelled(context.api_health.start_with(caches.map(drop))).await;
         // On threads of their own, so that a costly review does not delay the control plane.
         server.serve(webhooks, listener, stop).await
     };
