@@ -14,7 +14,9 @@ use std::{
 };
 
 use agent::{
-    Config, PodProbe, Role, Servers, WorkloadNetwork, pod_rules,
+    Config, PodProbe, Role, Servers, WorkloadNetwork,
+    node_agent::NodeAgent,
+    pod_rules,
     probe::{self, ProbeFailure},
 };
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header::USER_AGENT, uri::Authority};
@@ -85,8 +87,9 @@ impl StatusPort {
         let listener = TcpListener::from_std(listener)?;
         let telemetry = shared.map(|shared| shared.telemetry.clone());
         let port = Arc::new(Self { telemetry, ..Self::new(config, address, ready.clone()) });
-        if let Some(ProxyShared { app_stopping: Some(stopping), drain_times, .. }) = shared {
-            tasks.spawn("pod-termination", port.clone().drain_after_hook(stopping.clone(), drain_times.clone()));
+        if let Some(ProxyShared { app_stopping: Some(stopping), drain_times, node_agent, .. }) = shared {
+            let drain = port.clone().drain_after_hook(stopping.clone(), drain_times.clone(), node_agent.clone());
+            tasks.spawn("pod-termination", drain);
         }
         if let Some(shared) = shared.filter(|_| port.needs_redirect_rules) {
             tasks.spawn("redirect-test", pod_rules::report_missing(shared.telemetry.problems.clone()));
@@ -200,11 +203,18 @@ impl StatusPort {
 
     /// Moves the callers without a proxy to other pods, by draining their HTTP connections. It does so repeatedly,
     /// because a caller may reconnect to this pod until kube-proxy has removed it.
-    async fn drain_after_hook(self: Arc<Self>, app_stopping: Arc<Notify>, drain_times: Arc<DrainTimes>) {
+    async fn drain_after_hook(
+        self: Arc<Self>,
+        app_stopping: Arc<Notify>,
+        drain_times: Arc<DrainTimes>,
+        node_agent: Option<Arc<NodeAgent>>,
+    ) {
         loop {
             self.hook_called.notified().await;
             let called = Instant::now();
-            drain_times.set_serving_time(Some(PRE_STOP_DELAY));
+            // The node agent also calls the hook when the pod leaves the mesh. Its application then keeps running.
+            let is_leaving = node_agent.as_deref().is_some_and(NodeAgent::is_in_transition);
+            drain_times.set_serving_time((!is_leaving).then_some(PRE_STOP_DELAY));
             while called.elapsed() < DRAIN_PERIOD {
                 app_stopping.notify_waiters();
                 sleep(PRE_STOP_DELAY / 10).await;
