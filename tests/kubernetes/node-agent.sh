@@ -233,7 +233,11 @@ step "pods leave by a label, and lose no request and no connection"
 open_connection leaving
 start_requests
 k label pod web client $MODE=none
+expect Leaving condition web
+# This plaintext connection begins in the transition, and is never idle. Only a drain ends it without a failed request.
+k exec plain -c app -- sh -c '(while printf "GET / HTTP/1.1\r\nHost: web\r\n\r\n"; do sleep 0.3; done | nc web 80 >/tmp/busy) >/dev/null 2>&1 &'
 expect Draining condition web
+expect 'onnection: close' k exec plain -c app -- cat /tmp/busy
 check Hostname=web call plain http://web/
 check_open leaving
 k exec client -c app -- killall nc

@@ -212,7 +212,7 @@ impl ExtAuthzCheck {
 }
 
 /// A listener's filters. A clone shares them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HttpFilters {
     /// In order, with the names by which routes refer to them.
     filters: Arc<[(String, Arc<dyn HttpFilter>)]>,

@@ -334,6 +334,24 @@ impl ListenerConfig {
         self.by_port.get(&Some(u32::from(port))).or_else(|| self.by_port.get(&None)).unwrap_or(self)
     }
 
+    /// A listener that serves each connection to a port as plaintext HTTP, without any filter. `None` if that port
+    /// carries no HTTP.
+    pub fn unfiltered_http(&self, port: u16) -> Option<Self> {
+        let of_port = self.for_port(port);
+        let http = of_port.own_chains().find_map(|chain| chain.http())?;
+        let chain = FilterChain {
+            matches: ChainMatch::default(),
+            destination_port: None,
+            tls: None,
+            filters: Vec::new(),
+            terminal: TerminalFilter::Http(Arc::new(HttpConfig {
+                filters: HttpFilters::default(),
+                ..(**http).clone()
+            })),
+        };
+        Some(Self { chains: Vec::new(), default_chain: Some(Arc::new(chain)), ..of_port.clone() })
+    }
+
     /// Whether the client is a gateway of the mesh.
     pub fn is_gateway(&self, client: &ConnectionInfo) -> bool {
         client.peer_identity.as_ref().is_some_and(|identity| self.gateways.contains(&identity.to_string()))

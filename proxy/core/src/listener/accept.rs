@@ -34,7 +34,7 @@ use self::serve::ActiveConnection;
 use super::{
     BACKLOG, ListenerGeneration, RejectionReporter,
     admission::Admission,
-    bypass::Bypass,
+    bypass::{Bypass, Reason},
     detect::{detect, transport_protocol},
     proxy_protocol,
 };
@@ -196,19 +196,25 @@ impl AcceptLoop {
             overload::limit_unsent(&stream)?;
         }
         let mut local = net::canonical(stream.local_addr()?);
-        let generation = self.current.load_full();
+        let mut generation = self.current.load_full();
         if generation.config.use_original_dst {
             // The listener's own port is no port of the workload, and would be a loop.
             let original = redirected_from(&stream).filter(|original| original.port() != local.port());
             local = original.ok_or(CloseReason::NotRedirected)?;
         }
+        let mut bypass_deadline = None;
         // Boxed, because few connections take a bypass.
         if let Some(bypass) = &self.bypass
-            && let Some(reason) = Box::pin(bypass.reason(&stream, address, local)).await
+            && let Some(reason) = Box::pin(bypass.reason(&generation.config, &stream, address, local)).await
             && (reason.is_probe() || !is_refused)
         {
-            Box::pin(bypass.serve(&self.shared, &self.current, slot, reason, stream, local)).await?;
-            return Ok(None);
+            let Reason::TransitionalHttp(config) = reason else {
+                Box::pin(bypass.serve(&self.shared, &self.current, slot, reason, stream, local)).await?;
+                return Ok(None);
+            };
+            // This generation has no successor, so later policies do not apply to the connection either.
+            generation = Arc::new(ListenerGeneration::new(config, None, &self.shared));
+            bypass_deadline = Some(bypass.transitional_deadline(&self.current, local.port()).boxed());
         }
         if is_refused {
             return Err(CloseReason::Overloaded);
@@ -276,6 +282,9 @@ impl AcceptLoop {
         };
         if let Some(app_stopping) = app_stopping {
             deadline = unless(app_stopping, deadline).map(|Ok(reason)| reason).boxed();
+        }
+        if let Some(bypass_deadline) = bypass_deadline {
+            deadline = unless(bypass_deadline, deadline).map(|reason| reason.unwrap_or(CloseReason::Changed)).boxed();
         }
         let active = Box::new(ActiveConnection {
             listener: self,

@@ -2,9 +2,9 @@
 //!
 //! Such a pod joins and leaves the mesh while it runs, so its spec cannot change. That has two consequences:
 //!
-//! - Its callers learn of the change at different times. During this transition, plaintext reaches the application as
-//!   it would without the mesh. Those connections, and those from before the proxy, are reported. Under STRICT they are
-//!   closed at a deadline.
+//! - Its callers learn of the change at different times. During this transition, plaintext reaches the application
+//!   without any policy. Those connections, and those from before the proxy, are reported. Under STRICT they are closed
+//!   at a deadline.
 //! - The kubelet sends its probes to the application's own ports.
 
 use std::{
@@ -30,7 +30,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 use types::pod::{PROBE_PATH, STATUS_PORT};
-use xds::{InspectedConnection, TcpTimeouts, TransportProtocol};
+use xds::{InspectedConnection, ListenerConfig, TcpTimeouts, TransportProtocol};
 
 use super::{
     ListenerGeneration,
@@ -59,7 +59,11 @@ pub(super) struct Bypass {
 
 /// Why a connection bypasses the listener's filter chains.
 pub(super) enum Reason<'a> {
+    /// Plaintext during a transition, which is relayed as bytes.
     Transition,
+    /// HTTP during a transition, with the configuration that serves it. A relay of bytes could not ask the client to
+    /// reconnect when the pod leaves the mesh, so the proxy's exit would fail a request.
+    TransitionalHttp(Arc<ListenerConfig>),
     /// The status port runs the probe, so the client gets only its result. The number is the length of the request's
     /// method and path.
     HttpProbe(&'a PodProbe, usize),
@@ -69,7 +73,7 @@ pub(super) enum Reason<'a> {
 
 impl Reason<'_> {
     pub(super) fn is_probe(&self) -> bool {
-        !matches!(self, Self::Transition)
+        matches!(self, Self::HttpProbe(..) | Self::OpaqueProbe)
     }
 }
 
@@ -93,6 +97,7 @@ impl Bypass {
     /// `None` if the filter chains apply to a connection. `server` is its original destination.
     pub(super) async fn reason(
         &self,
+        config: &ListenerConfig,
         stream: &TcpStream,
         client: SocketAddr,
         server: SocketAddr,
@@ -101,11 +106,17 @@ impl Bypass {
         let is_in_transition = self.agent.is_in_transition();
         let may_bypass = is_in_transition
             || (!probes.is_empty() && self.agent.is_from_root_of_node(original_source(stream, client), server));
-        if !may_bypass || is_mesh_tls(stream).await.ok()? {
+        if !may_bypass {
+            return None;
+        }
+        let inspected = inspect(stream).await.ok()?;
+        if is_from_proxy(&inspected) {
             return None;
         }
         if is_in_transition {
-            return Some(Reason::Transition);
+            let is_http = inspected.protocol == TransportProtocol::Raw && !inspected.application_protocols.is_empty();
+            let http = if is_http { config.unfiltered_http(server.port()) } else { None };
+            return Some(http.map_or(Reason::Transition, |config| Reason::TransitionalHttp(Arc::new(config))));
         }
         if probes.iter().any(|probe| probe.is_opaque()) {
             return Some(Reason::OpaqueProbe);
@@ -144,19 +155,21 @@ impl Bypass {
             self.app.connect((Ipv4Addr::LOCALHOST, server.port()).into(), original).await?
         };
         upstream.set_nodelay(true)?;
-        let transitional = matches!(reason, Reason::Transition).then(|| self.transitional.token());
-        let expired = async {
-            while !self.is_expired(listener, server.port()) {
-                tasks::next_tick(CHECK_INTERVAL).await;
-            }
-        };
         let [client, upstream] = [client, upstream].map(|stream| BufferedSocket::new(Io::Plain(stream)));
         let counters = ByteCounters::default();
         tokio::select! {
             _ = tcp::relay(shared, slot.account(), client, upstream, TcpTimeouts::default(), &counters) => {}
-            () = expired, if transitional.is_some() => {}
+            () = self.transitional_deadline(listener, server.port()), if !reason.is_probe() => {}
         }
         Ok(())
+    }
+
+    /// Counts a connection that has begun during a transition, until that connection has to close.
+    pub(super) async fn transitional_deadline(&self, listener: &ArcSwap<ListenerGeneration>, port: u16) {
+        let _open = self.transitional.token();
+        while !self.is_expired(listener, port) {
+            tasks::next_tick(CHECK_INTERVAL).await;
+        }
     }
 
     /// Reports a missing agent, the pod's incidents, and the plaintext connections that outlast a transition.
@@ -209,7 +222,9 @@ fn original_source(stream: &TcpStream, client: SocketAddr) -> SocketAddr {
     SocketAddr::new(client.ip(), marked.filter(|port| *port != 0).unwrap_or(client.port()))
 }
 
-async fn is_mesh_tls(stream: &TcpStream) -> io::Result<bool> {
-    let protocol = timeout(SILENCE_TIMEOUT, transport_protocol(stream)).await.unwrap_or(Ok(TransportProtocol::Raw))?;
-    Ok(protocol == TransportProtocol::Tls && is_from_proxy(&inspect_as(stream, protocol, SILENCE_TIMEOUT).await?))
+async fn inspect(stream: &TcpStream) -> io::Result<InspectedConnection> {
+    match timeout(SILENCE_TIMEOUT, transport_protocol(stream)).await {
+        Ok(protocol) => inspect_as(stream, protocol?, SILENCE_TIMEOUT).await,
+        Err(_) => Ok(InspectedConnection::default()),
+    }
 }
