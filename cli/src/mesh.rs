@@ -261,11 +261,13 @@ impl AdminFlags {
         self.roots().is_ok_and(|roots| roots.exists())
     }
 
-    /// Extends the request timeout by the time that a server needs for these files.
+    /// Extends the request timeout by the time that a server needs to write these files.
     fn with_timeout_for(self, sources: &[Source]) -> Self {
+        /// A write may wait six seconds for its caller's budget, and is then validated against the whole mesh.
+        const BASE_TIME: Duration = Duration::from_secs(10);
         const BYTES_PER_SECOND: u64 = 50_000;
         let bytes: u64 = sources.iter().map(|source| source.text.len() as u64).sum();
-        Self { extra_time: Duration::from_secs(bytes / BYTES_PER_SECOND), ..self }
+        Self { extra_time: BASE_TIME + Duration::from_secs(bytes / BYTES_PER_SECOND), ..self }
     }
 
     /// A client with the administrator's certificate, which is renewed if half of its lifetime is over. It verifies the
