@@ -41,8 +41,11 @@ impl SessionPersistence {
     /// in an expired session. That precedes the filters, so that policies read the same value as the server.
     pub fn receive(&self, request: &mut RequestHead) {
         let Some(session) = self.session_of(request) else { return };
-        if let (Some(header), Some(value)) = (&self.header, &session.server_value) {
-            request.headers.insert(header, value);
+        match (&self.header, &session.server_value) {
+            (Some(header), Some(value)) => request.headers.insert(header, value),
+            // An MCP server would reject a session that it has not issued.
+            (Some(header), None) => request.headers.remove(header),
+            (None, _) => {}
         }
         request.extensions.insert(Received { name: self.settings.name.clone(), session });
     }
@@ -156,7 +159,7 @@ mod tests {
             ("repeated", "#7.100.a", "a", "a", "#7.100.a"),
             ("expired", "#7.10.a", "a", "-", "#7.120.a"),
             ("vanished endpoint", "#8.100.a", "a", "-", "#7.120.a"),
-            ("no value of the server", "#7.100", "#7.100", "-", "-"),
+            ("no value of the server", "#7.100", "-", "-", "-"),
             ("wrapped twice", "#7.100.#8.100.a", "#8.100.a", "-", "-"),
             ("short key", "7.100.a", "7.100.a", "-", "#7.120"),
             ("overflow", "#7.99999999999999999999.a", "#7.99999999999999999999.a", "-", "#7.120"),
