@@ -176,17 +176,18 @@ impl Client {
                 }
                 Ok(head)
             }
+            // The endpoint has taken the half-close for a cancellation. A reset is still its own failure.
+            Err(ReadFailure::Closed(error)) if self.is_half_closed => Err(match error.kind() {
+                io::ErrorKind::UnexpectedEof => SendFailure::ClientLeft,
+                _ => SendFailure::Reset(error.into()),
+            }),
             Err(ReadFailure::Closed(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
                 let nothing_received = !has_interim && self.socket.input.is_empty();
                 if !self.outgoing.begun || (was_reused && nothing_received && head.method.is_idempotent()) {
                     *body = whole_body();
                 }
-                Err(match body {
-                    Some(_) => SendFailure::Unsent,
-                    None if self.is_half_closed => SendFailure::ClientLeft,
-                    None => SendFailure::Reset(error.into()),
-                })
+                Err(if body.is_some() { SendFailure::Unsent } else { SendFailure::Reset(error.into()) })
             }
             Err(ReadFailure::Other(failure)) => Err(failure),
         }
@@ -406,6 +407,26 @@ mod tests {
             let (head, mut body) = (RequestHead::default(), Some(RequestBody::Full("order".into())));
             let (outcome, ()) = tokio::join!(client.exchange(&head, &mut body, Some(&interim)), responding);
             assert_eq!((outcome.is_ok(), client.is_reusable()), (true, !takes_half_close));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_is_not_sent_again_after_its_half_close() {
+        for resets in [false, true] {
+            let (mut client, mut endpoint) = used("").await;
+            let closing = async move {
+                endpoint.read_to_end(&mut Vec::new()).await.expect("read");
+                socket2::SockRef::from(&endpoint).set_linger(resets.then_some(Duration::ZERO)).expect("set");
+            };
+            let interim = InterimResponses::default();
+            interim.record_half_close();
+            let (head, mut body) = (RequestHead::default(), Some(RequestBody::Empty));
+            let (outcome, ()) = tokio::join!(client.exchange(&head, &mut body, Some(&interim)), closing);
+            assert!(body.is_none());
+            match outcome {
+                Err(SendFailure::Reset(_)) => assert!(resets),
+                outcome => assert!(!resets && matches!(outcome, Err(SendFailure::ClientLeft))),
+            }
         }
     }
 
