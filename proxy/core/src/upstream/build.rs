@@ -242,7 +242,8 @@ impl ClusterBuilder {
         {
             return old.clone();
         }
-        let changes = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
+        let changes: Arc<HealthChanges> = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
+        changes.settings.lock().clone_from(&config.health_check);
         let mut builder = EndpointBuilder::new(self, config, old.map(Arc::as_ref));
         let lb_endpoints = builder.lb_endpoints(endpoints, &changes);
         let labels = PeerLabels { service: Service::clone(&config.service), ..PeerLabels::default() };
@@ -402,14 +403,10 @@ fn checker(
     before: Option<&LbEndpoint>,
     changes: &Arc<HealthChanges>,
 ) -> Option<Arc<EndpointHealthChecker>> {
+    let settings = config.health_check.as_ref()?;
     let running = before
         .filter(|lb_endpoint| Arc::ptr_eq(&lb_endpoint.endpoint, endpoint))
         .and_then(|lb_endpoint| lb_endpoint.checker.clone());
-    if let Some(running) = running {
-        if config.health_check.as_ref() == Some(running.settings()) {
-            return Some(running);
-        }
-        running.supersede();
-    }
-    Some(Arc::new(EndpointHealthChecker::start(config.health_check.clone()?, endpoint.clone(), changes.clone())))
+    let start = || Arc::new(EndpointHealthChecker::start(settings.clone(), endpoint.clone(), changes.clone()));
+    Some(running.filter(|checker| checker.settings() == settings).unwrap_or_else(start))
 }

@@ -10,7 +10,7 @@ use std::{
     io::{self, ErrorKind},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -49,7 +49,6 @@ struct Checks {
     changes: Arc<HealthChanges>,
     gone_silent: Arc<Notify>,
     status: Mutex<HealthStatus>,
-    is_superseded: AtomicBool,
 }
 
 /// Signals that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
@@ -57,6 +56,8 @@ struct Checks {
 pub(super) struct HealthChanges {
     count: AtomicU64,
     changed: Notify,
+    /// The check of the latest version. The checker of an endpoint that has left may still run with an earlier one.
+    pub(super) settings: Mutex<Option<Arc<HealthCheckConfig>>>,
 }
 
 impl HealthChanges {
@@ -102,7 +103,6 @@ impl EndpointHealthChecker {
             endpoint,
             changes,
             status: Mutex::new(HealthStatus::Pending),
-            is_superseded: AtomicBool::new(false),
         });
         let checker = Self { checks: checks.clone(), _in_cluster: removed.clone().drop_guard() };
         tasks.spawn_restarting("endpoint-health-check", move || {
@@ -124,17 +124,14 @@ impl EndpointHealthChecker {
     pub(super) fn status(&self) -> HealthStatus {
         self.checks.status.lock().clone()
     }
-
-    /// Records that the endpoint has other checks now, or none. These checks then close no connection any more.
-    pub(super) fn supersede(&self) {
-        self.checks.is_superseded.store(true, Ordering::Relaxed);
-    }
 }
 
 impl Checks {
-    /// Whether the endpoint has streams that these checks may have to end.
+    /// Whether the endpoint has streams that these checks may have to end. A check that was changed or deleted ends
+    /// none.
     fn guards_streams(&self) -> bool {
-        !self.is_superseded.load(Ordering::Relaxed) && self.endpoint.active.load(Ordering::Relaxed) > 0
+        self.changes.settings.lock().as_ref() == Some(&self.settings)
+            && self.endpoint.active.load(Ordering::Relaxed) > 0
     }
 
     /// Waits until the endpoint has left its cluster, and its last stream has ended.

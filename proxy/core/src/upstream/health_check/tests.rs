@@ -70,7 +70,9 @@ fn only_consecutive_unanswered_checks_of_a_punctual_proxy_count() {
 
 #[tokio::test]
 async fn a_silent_endpoint_loses_its_streams_also_after_its_removal() {
-    for (is_checked, is_removed, expected) in [(true, false, true), (true, true, true), (false, false, false)] {
+    for (is_checked, is_removed, expected) in
+        [(true, false, true), (true, true, true), (false, false, false), (false, true, false)]
+    {
         // The kernel accepts the connections of a process that hangs.
         let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listed = endpoints(hung.local_addr().unwrap());
