@@ -24,8 +24,7 @@ pub struct Outcome {
     pub body: Option<Bytes>,
     /// The response, if the script has called `respond`. Only a run for a request can do that.
     pub reply: Option<Reply>,
-    /// Whether the script has read a pseudo-header, so that it may have allowed the request because of its target. A
-    /// suspended run may still do so.
+    /// Whether the script has read a pseudo-header, so that it may have allowed the request because of its target.
     pub has_read_target: bool,
     /// The error that has ended the run of a script which skips errors. The changes before that error apply.
     pub skipped_error: Option<ScriptError>,
@@ -183,5 +182,5 @@ fn suspend(vm: Vm, thread: Thread, head: Option<Head<'_>>) -> Result<Outcome, Sc
     vm.state()?.head.is_forwarded = true;
     let keeps_length = vm.state()?.head.keeps_length();
     let suspended = Some(Box::new(SuspendedRun { keeps_length, thread, vm }));
-    Ok(Outcome { suspended, has_read_target: true, ..changes })
+    Ok(Outcome { suspended, ..changes })
 }

@@ -93,16 +93,22 @@ pub(super) struct ScriptState {
     pub(super) called: String,
     pub(super) metadata: Metadata,
     pub(super) reserved: ScriptReservation,
-    /// A mesh-wide script that has let the request pass after reading its target.
-    pub(super) guard: Option<Arc<Script>>,
-    /// Only if a script reads the chunks of the request's body.
-    pub(super) late_reply: Option<LateReply>,
+    pub(super) verdicts: Arc<Mutex<ScriptVerdicts>>,
     /// Only while the request passes its filters.
     pub(super) tokens: Option<super::limits::ReservedTokens>,
 }
 
-/// The local reply of a script that has aborted the request's body, after the request has passed that script.
-pub(super) type LateReply = Arc<Mutex<Option<Failure>>>;
+/// What the scripts have decided about a request. A script that reads chunks shares this, because it still runs after
+/// the request has passed it.
+#[derive(Default)]
+pub(super) struct ScriptVerdicts {
+    /// A mesh-wide script that has read the request's target.
+    pub(super) guard: Option<Arc<Script>>,
+    /// How often a namespace's script has changed that target.
+    pub(super) moves: usize,
+    /// The local reply of a script that has aborted the request's body.
+    pub(super) late_reply: Option<Failure>,
+}
 
 /// The route of a request, and the cluster that was chosen among those of the route.
 pub(super) struct Routed {
@@ -202,7 +208,7 @@ impl Exchange {
     pub(super) fn local_reply(&mut self, failure: &Failure) -> Box<Response> {
         // The reader of a body that a script has aborted sees only a broken body. A filter's own denial stays.
         let scripts = self.scripts.as_ref().filter(|_| !matches!(failure, Failure::Filter(_)));
-        let late_reply = scripts.and_then(|scripts| scripts.late_reply.as_ref()?.lock().take());
+        let late_reply = scripts.and_then(|scripts| scripts.verdicts.lock().late_reply.take());
         let failure = late_reply.as_ref().unwrap_or(failure);
         tracing::debug!(?failure, "request not forwarded");
         self.record.failed(failure);

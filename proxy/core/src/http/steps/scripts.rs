@@ -32,7 +32,7 @@ use crate::{
     body::{ClientBody, RequestBody, StreamingBody},
     http::{
         access::AuthorizedRequest,
-        exchange::{Exchange, Flow, ScriptState},
+        exchange::{Exchange, Flow, ScriptState, ScriptVerdicts},
         ext_authz::body_too_large,
         failure::Failure,
         reply::Response,
@@ -43,22 +43,25 @@ use crate::{
     worker::ProxyShared,
 };
 
-impl ScriptState {
+impl ScriptVerdicts {
     /// Keeps a namespace's script from moving a request past a mesh-wide script. Unlike a policy, the mesh-wide script
     /// cannot check the new target, because a second run would repeat its side effects.
-    fn check_move(&mut self, script: &Arc<Script>, outcome: &Outcome) -> Result<(), Stop> {
+    ///
+    /// `moves_before`: the value of [`Self::moves`] when the run began. A run that reads chunks keeps that target.
+    fn check_move(&mut self, script: &Arc<Script>, outcome: &Outcome, moves_before: usize) -> Result<(), Stop> {
         let keeps_target = matches!(outcome.edits, Edits { method: None, path: None, authority: None, .. });
-        if script.namespace() == ROOT_NAMESPACE {
-            if outcome.has_read_target {
-                self.guard.get_or_insert_with(|| script.clone());
-            }
-        } else if let Some(guard) = self.guard.as_ref().filter(|_| !keeps_target && outcome.reply.is_none()) {
-            return Err(Stop::script(&format!(
-                "the method, the path and the host cannot change after {} has read them: use an earlier phase or a higher priority",
-                guard.name()
-            )));
+        if script.namespace() != ROOT_NAMESPACE {
+            self.moves += usize::from(!keeps_target && outcome.reply.is_none());
+        } else if outcome.has_read_target {
+            self.guard.get_or_insert_with(|| script.clone());
+        } else {
+            return Ok(());
         }
-        Ok(())
+        let Some(guard) = self.guard.as_ref().filter(|_| self.moves > moves_before) else { return Ok(()) };
+        Err(Stop::script(&format!(
+            "the method, the path and the host cannot change after {} has read them: use an earlier phase or a higher priority",
+            guard.name()
+        )))
     }
 }
 
@@ -151,7 +154,9 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
 /// Runs a script's `envoy_on_request`. An error is the local reply, which may be the script's own.
 pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) -> Result<(), Failure> {
     let edits = run(exchange, script, None).await.and_then(|outcome| {
-        exchange.scripts.get_or_insert_default().check_move(script, &outcome)?;
+        let verdicts = exchange.scripts.get_or_insert_default().verdicts.clone();
+        let moves_before = verdicts.lock().moves;
+        verdicts.lock().check_move(script, &outcome, moves_before)?;
         let Outcome { edits, body, reply, suspended, .. } = outcome;
         if let Some(reply) = reply {
             spend_reserved_tokens(exchange);
@@ -233,8 +238,8 @@ fn stream_request_body(exchange: &mut Exchange, script: &Arc<Script>, run: Box<S
     if !run.keeps_length {
         exchange.head.headers.remove(CONTENT_LENGTH);
     }
-    let mut reader = ChunkReader::new(exchange, script, run);
-    reader.late_reply = Some(exchange.scripts.get_or_insert_default().late_reply.get_or_insert_default().clone());
+    let verdicts = exchange.scripts.get_or_insert_default().verdicts.clone();
+    let reader = ChunkReader::new(exchange, script, run, verdicts);
     if let RequestBody::Streaming(upload) = &mut exchange.body {
         upload.filter(Box::new(reader));
     }
@@ -347,7 +352,7 @@ fn edit_response(
         if !run.keeps_length {
             head.headers.remove(CONTENT_LENGTH);
         }
-        body.filter(Box::new(ChunkReader::new(exchange, script, run)));
+        body.filter(Box::new(ChunkReader::new(exchange, script, run, Arc::default())));
     }
     Ok(())
 }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Method;
 use lua::{Outcome, Script, SuspendedRun};
+use parking_lot::Mutex;
+use types::names::ROOT_NAMESPACE;
 
 use super::{host::ScriptHost, local_reply, record_error};
 use crate::{
     body::{ChunkFilter, Filtering},
     http::{
         connection::HttpConnection,
-        exchange::{Exchange, LateReply},
+        exchange::{Exchange, ScriptVerdicts},
     },
     overload::ScriptReservation,
 };
@@ -25,12 +27,19 @@ pub(super) struct ChunkReader {
     hops: u8,
     /// The run's VM counts for the request as long as the body streams.
     reserved: ScriptReservation,
-    /// `None` for a response, whose head is on its way to the client.
-    pub(super) late_reply: Option<LateReply>,
+    /// Those of the request. Nothing reads them for a response, whose head is on its way to the client.
+    verdicts: Arc<Mutex<ScriptVerdicts>>,
+    moves_before: usize,
 }
 
 impl ChunkReader {
-    pub(super) fn new(exchange: &Exchange, script: &Arc<Script>, run: Box<SuspendedRun>) -> Self {
+    pub(super) fn new(
+        exchange: &Exchange,
+        script: &Arc<Script>,
+        run: Box<SuspendedRun>,
+        verdicts: Arc<Mutex<ScriptVerdicts>>,
+    ) -> Self {
+        let moves_before = verdicts.lock().moves;
         let mut reserved = ScriptReservation::default();
         reserved.resize(run.bytes());
         Self {
@@ -40,7 +49,8 @@ impl ChunkReader {
             method: exchange.head.method.clone(),
             hops: exchange.hops.unwrap_or_default(),
             reserved,
-            late_reply: None,
+            verdicts,
+            moves_before,
         }
     }
 }
@@ -57,7 +67,13 @@ impl ChunkFilter for ChunkReader {
             let mut host =
                 ScriptHost { connection, body: None, hops: self.hops, tokens: None, reserved: &mut self.reserved };
             let sandbox = shared.scripts.sandbox(connection.worker, &shared.limits);
-            let stop = match sandbox.resume(self.run, chunk.clone(), is_last, &mut host).await {
+            let outcome = sandbox.resume(self.run, chunk.clone(), is_last, &mut host).await.and_then(|outcome| {
+                if outcome.has_read_target && self.script.namespace() == ROOT_NAMESPACE {
+                    self.verdicts.lock().check_move(&self.script, &outcome, self.moves_before)?;
+                }
+                Ok(outcome)
+            });
+            let stop = match outcome {
                 Ok(Outcome { reply: Some(reply), .. }) => local_reply(&self.method, &self.script, reply),
                 Ok(Outcome { body, suspended, skipped_error, .. }) => {
                     if let Some(error) = skipped_error {
@@ -71,9 +87,7 @@ impl ChunkFilter for ChunkReader {
                 Err(stop) => stop,
             };
             let failure = stop.report(shared, &self.script);
-            if let Some(late_reply) = &self.late_reply {
-                *late_reply.lock() = Some(failure);
-            }
+            self.verdicts.lock().late_reply = Some(failure);
             None
         })
     }

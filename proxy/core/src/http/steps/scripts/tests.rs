@@ -345,6 +345,28 @@ async fn chunks_pass_the_scripts_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_mesh_wide_script_that_streams_guards_only_a_target_that_it_reads() {
+    let reads = "for c in h:bodyChunks() do h:headers():get(':path') end";
+    let moves_late = script("move", "request", "h:body() h:headers():replace(':path', '/admin')");
+    for (code, later, expected) in [
+        ("for c in h:bodyChunks() do end", move_to("/admin"), Ok("a b c")),
+        (reads, script("other", "request", ""), Ok("a b c")),
+        (reads, move_to("/admin"), Ok("!")),
+        (reads, moves_late, Err(500)),
+    ] {
+        let streaming = filters::protobuf::unpack(&script("a", "request", code)).unwrap();
+        let guard = pack(&Lua { stat_prefix: format!("{ROOT_NAMESPACE}/guard"), ..streaming });
+        let mut request = exchange(inbound(vec![guard, later]), GET);
+        request.body = RequestBody::Streaming(upload(b"abc", 1).into());
+        let found = match pass_all(&mut request).await {
+            Some(status) => Err(status),
+            None => Ok(chunks(&mut request.body).await),
+        };
+        assert_eq!(found, expected.map(str::to_owned), "{code}");
+    }
+}
+
+#[tokio::test]
 async fn a_script_reads_no_chunk_ahead_of_the_endpoint() {
     let code = "h:headers():add('x-a', 1) for c in h:bodyChunks() do assert(c:getBytes(0, 1) == 'a') end";
     let mut request = streamed(&[code]).await;
