@@ -45,10 +45,17 @@ impl DrainTimes {
         self.of_flag.or(*self.of_control_plane.lock()).unwrap_or(DRAIN_TIME_DEFAULT)
     }
 
+    /// The same for a connection that drains while its proxy keeps running, because its listener has changed or its
+    /// client's certificate expires. The mesh's drain time must neither prolong an old configuration nor cut requests
+    /// here.
+    pub(crate) fn reconnect_time(&self) -> Duration {
+        self.of_flag.unwrap_or(DRAIN_TIME_DEFAULT).min(DRAIN_TIME_DEFAULT)
+    }
+
     /// How long an HTTP connection that drains stays open without a request.
     pub(crate) fn idle_timeout(&self, is_mesh_client: bool) -> Duration {
         let useful = match *self.serving_time.lock() {
-            None => Duration::MAX,
+            None => return self.idle_timeout.min(self.reconnect_time()),
             // The control plane tells the proxies of the mesh to leave, which takes less than this.
             Some(_) if is_mesh_client => PRE_STOP_DELAY,
             Some(serving_time) => serving_time.max(PRE_STOP_DELAY),
@@ -79,7 +86,7 @@ mod tests {
     #[test]
     fn an_idle_connection_waits_only_while_that_can_save_a_request() {
         for (drain_time, serving_time, of_other_client, of_mesh_client) in
-            [(30, None, 6, 6), (2, None, 2, 2), (30, Some(u64::MAX), 6, 1), (30, Some(3), 3, 1), (30, Some(0), 1, 1)]
+            [(0, None, 6, 6), (2, Some(9), 2, 1), (30, Some(u64::MAX), 6, 1), (30, Some(3), 3, 1), (30, Some(0), 1, 1)]
         {
             let times = times(None, Some(drain_time));
             times.set_serving_time(serving_time.map(Duration::from_secs));

@@ -359,7 +359,7 @@ impl Listeners {
         let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
         // The callees enforce the policies on a sidecar's outbound connections.
         let is_egress = self.users.is_some() && config.direction == Direction::Outbound;
-        let removal_grace = if is_egress { accept::OUTDATED_TIME_MAX } else { REMOVAL_GRACE };
+        let removal_grace = if is_egress { types::DRAIN_TIME_DEFAULT } else { REMOVAL_GRACE };
         let bypass = self.bypass.clone().filter(|_| config.direction == Direction::Inbound);
         if let Some(bypass) = bypass.clone() {
             loops.spawn(

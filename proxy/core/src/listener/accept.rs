@@ -27,7 +27,7 @@ use tokio::{
 };
 use tokio_rustls::{rustls, rustls::pki_types::UnixTime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::{DRAIN_TIME_DEFAULT, SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
+use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
 use xds::{FilterChain, InspectedConnection, ListenerConfig, TransportProtocol};
 
 use self::serve::ActiveConnection;
@@ -47,10 +47,6 @@ use crate::{
     reauthentication::{BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
 };
-
-/// The longest drain of a connection that its listener would now serve in another way, or not at all. A longer drain
-/// time must not prolong the old configuration.
-pub(super) const OUTDATED_TIME_MAX: Duration = DRAIN_TIME_DEFAULT;
 
 /// The accept loop of one worker and listener.
 pub(crate) struct AcceptLoop {
@@ -359,7 +355,7 @@ impl AcceptLoop {
         binding: Option<BindingGuard<'_>>,
     ) -> CloseReason {
         let limit = loop {
-            let drain_time = self.shared.drain_times.drain_time();
+            let drain_time = self.shared.drain_times.reconnect_time();
             let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
             certificate = tokio::select! {
                 biased;
@@ -390,8 +386,8 @@ impl AcceptLoop {
 
     /// How long a connection may drain. Unless its listener closes, it drains because that listener has changed.
     fn drain_limit(&self) -> Duration {
-        let drain_time = self.shared.drain_times.drain_time();
-        if self.is_closing() { drain_time } else { drain_time.min(OUTDATED_TIME_MAX) }
+        let times = &self.shared.drain_times;
+        if self.is_closing() { times.drain_time() } else { times.reconnect_time() }
     }
 
     /// Waits for `limit`. On shutdown, an application's connections stay open until it exits, as long as they get new
