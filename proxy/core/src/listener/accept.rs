@@ -269,16 +269,7 @@ impl AcceptLoop {
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
-        let app_stopping = self.drain_when_app_stops(is_plain_inbound, http_drain.clone());
-        let mut deadline = match certificate {
-            Some(certificate) => {
-                self.certificate_deadline(drain.clone(), http_drain.clone(), certificate, binding).boxed()
-            }
-            None => self.drain_deadline(drain.clone(), http_drain.clone()).boxed(),
-        };
-        if let Some(app_stopping) = app_stopping {
-            deadline = unless(app_stopping, deadline).map(|Ok(reason)| reason).boxed();
-        }
+        let mut deadline = self.deadline(drain.clone(), http_drain.clone(), certificate, binding, is_plain_inbound);
         if let Some(bypass_deadline) = bypass_deadline {
             deadline = unless(bypass_deadline, deadline).map(|reason| reason.unwrap_or(CloseReason::Changed)).boxed();
         }
@@ -299,6 +290,26 @@ impl AcceptLoop {
             requested: None,
         });
         Ok(Some(Established { active, io, deadline }))
+    }
+
+    /// Begins a connection's drain when that is due, and completes when the connection has to close.
+    fn deadline<'a>(
+        &'a self,
+        drain: CancellationToken,
+        http_drain: CancellationToken,
+        certificate: Option<PeerCertificate>,
+        binding: Option<BindingGuard<'a>>,
+        is_plain_inbound: bool,
+    ) -> BoxFuture<'a, CloseReason> {
+        let app_stopping = self.drain_when_app_stops(is_plain_inbound, http_drain.clone());
+        let deadline = match certificate {
+            Some(certificate) => self.certificate_deadline(drain, http_drain, certificate, binding).boxed(),
+            None => self.drain_deadline(drain, http_drain).boxed(),
+        };
+        match app_stopping {
+            Some(app_stopping) => unless(app_stopping, deadline).map(|Ok(reason)| reason).boxed(),
+            None => deadline,
+        }
     }
 
     /// Cancels `http_drain` once the application stops. `None` if that does not concern the connection.
