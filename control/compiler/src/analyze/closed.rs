@@ -10,7 +10,9 @@ use resources::{
     Code, Diagnostic, FieldError, Id, Kind, ParsedResource, Resource, Spec, StoredResource,
     kinds::{
         UID_ANNOTATION,
+        gateway_api::ReferenceGrant,
         ingress::{Ingress, IngressClass, TypedReference},
+        service::Service,
     },
 };
 
@@ -74,17 +76,18 @@ pub(super) fn after_move(
     is_kubernetes: bool,
 ) -> Snapshot {
     let mut moved = before.clone();
-    let mut classes = Vec::new();
+    let mut assumed = Vec::new();
     for ParsedResource { resource, .. } in resources {
         let Some(stored) = before.get(&resource.id) else { continue };
         let mut resource = resource.clone();
         if is_kubernetes && stored.modified == before.revision {
             resource.annotations.insert(UID_ANNOTATION.to_owned(), String::new());
         }
+        assumed.extend(ungranted_target(before, stored));
         let is_moving = resource.id.kind == Kind::Ingress && Class::of_ingress(before, stored).is_none();
         let class = is_moving.then(|| Class::after_move(before, stored)).flatten();
         if let Some((class, ingress)) = class.and_then(|class| Some((class, class.serve(stored)?))) {
-            classes.push(adopted(class));
+            assumed.push(adopted(class));
             // A Secret that the input lacks is taken to exist. It must neither close the routes, nor hide what does.
             let is_absent = |id: Id| before.get(&id).is_none() || incomplete.contains(&id.to_string());
             for setting in
@@ -97,10 +100,23 @@ pub(super) fn after_move(
         }
         moved.replace(StoredResource::new(resource, stored.created, stored.modified));
     }
-    for class in classes {
-        moved.replace(class);
+    for stored in assumed {
+        moved.replace(stored);
     }
     moved
+}
+
+/// The Service that an `ExternalName` names in another namespace, if the input has neither that Service nor a grant
+/// from there. It is taken to exist, so that the missing grant is reported.
+fn ungranted_target(snapshot: &Snapshot, alias: &StoredResource) -> Option<StoredResource> {
+    let service = alias.spec::<Service>()?;
+    let [name, namespace, "svc", ..] = service.external_name()?.split('.').collect::<Vec<_>>()[..] else { return None };
+    let id = Id::new(Kind::Service, namespace, name);
+    let has_grant = namespace == alias.id().namespace || snapshot.all_in::<ReferenceGrant>(namespace).next().is_some();
+    (!has_grant && snapshot.get(&id).is_none()).then(|| {
+        let spec = Spec::Service(Service { ports: service.ports.clone(), ..Service::default() });
+        StoredResource::new(Resource::new(id, spec), snapshot.revision, snapshot.revision)
+    })
 }
 
 /// The `IngressClass` by which the mesh serves a class of ingress-nginx.

@@ -216,14 +216,14 @@ fn an_ingress_that_will_lack_a_grant_is_an_error() {
             "---\n{{apiVersion: v1, kind: Service, metadata: {{{metadata}}}, spec: {{ports: [{{name: http, port: 80}}], {spec}}}}}\n"
         )
     };
-    let alias = service("name: web", "type: ExternalName, externalName: auth.sso.svc.cluster.local")
-        + &service("name: auth, namespace: sso", "");
+    let alias = service("name: web", "type: ExternalName, externalName: auth.sso.svc.cluster.local");
     let grant = "---\n{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: a, namespace: sso}, \
                  spec: {from: [{group: networking.k8s.io, kind: Ingress, namespace: default}], to: [{group: '', kind: Service}]}}";
     for text in [
         nginx_ingress(&auth_url("auth.sso.svc.cluster.local")),
         nginx_ingress(&auth_url("auth.sso.svc")),
         nginx_ingress(&format!("{password}, {}", auth_url("auth.sso.svc"))),
+        nginx_ingress("") + &alias + &service("name: auth, namespace: sso", ""),
         nginx_ingress("") + &alias,
     ] {
         let messages = analyze(file(&text), "default", None);
