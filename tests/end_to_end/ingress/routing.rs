@@ -103,6 +103,16 @@ async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
         GET vhost.test/ x-forwarded-host:b.test => 200 >host:inner.example >x-forwarded-host:b.test
         GET a.test/ x_user:ann => 200 >x_user:ann";
     gateway.expect(cases).await;
+    let policy = |selector: &str| {
+        format!(
+            "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: host}}, spec: {{action: DENY, \
+             selector: {{matchLabels: {{{selector}}}}}, rules: [{{to: [{{operation: {{hosts: [b.test]}}}}]}}]}}}}"
+        )
+    };
+    for (selector, host) in [("app: any", "a.test"), ("meshstore.io/ingress-class: ours", "b.test")] {
+        gateway.apply(&[&policy(selector)]).await;
+        gateway.expect(&format!("GET a.test/ x-forwarded-host:b.test => 200 >host:{host}")).await;
+    }
     gateway.apply(&[&settings("use-forwarded-headers: 'true', proxy-real-ip-cidr: 10.0.0.0/8")]).await;
     gateway.expect("GET a.test/ x-forwarded-for:10.0.0.1 => 200 >x-real-ip:127.0.0.1").await;
     gateway.expect("GET a.test/ x-forwarded-host:b.test => 200 >host:a.test >x-forwarded-host:a.test").await;

@@ -183,6 +183,18 @@ message! {
 }
 
 impl AuthorizationPolicy {
+    /// Whether one of its rules depends on the `Host` of a request.
+    pub fn reads_host(&self) -> bool {
+        self.rules.iter().any(|rule| {
+            let mut operations = rule.to.iter().flatten().filter_map(|to| to.operation.as_ref());
+            let is_host = |key: &str| {
+                ["request.headers[host]", "request.headers[:authority]"].iter().any(|one| one.eq_ignore_ascii_case(key))
+            };
+            operations.any(|operation| !operation.hosts.is_empty() || !operation.not_hosts.is_empty())
+                || rule.when.iter().any(|when| is_host(&when.key))
+        })
+    }
+
     /// The fields that name its workloads.
     pub fn scope(&self) -> Scope<'_> {
         Scope {

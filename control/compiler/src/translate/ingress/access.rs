@@ -9,7 +9,7 @@ use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
     HttpAuth, Policy, PolicyKind, Reason, Source, Subrequest,
 };
-use resources::Id;
+use resources::{Id, Kind, kinds::authorization_policy::AuthorizationPolicy};
 use types::{
     Regex, RegexUse,
     rate::{Period, Rate},
@@ -17,8 +17,11 @@ use types::{
 
 use super::{ACME_CHALLENGES, Translation, nginx};
 use crate::{
-    mesh::gateway_api::NOT_PERMITTED,
-    mesh::ingress::{Dialect, IngressHost, Location, PathKind, ServedIngress},
+    mesh::{
+        Snapshot,
+        gateway_api::NOT_PERMITTED,
+        ingress::{Class, Dialect, IngressHost, Location, PathKind, ServedIngress},
+    },
     translate::{basic_auth, source_of, with_return_url},
 };
 
@@ -127,10 +130,13 @@ impl<'a> Translation<'a> {
         let body_limit = BodyLimit::new(annotations.value(settings::PROXY_BODY_SIZE));
         let buffers = annotations.value(settings::PROXY_REQUEST_BUFFERING);
         let limits = client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits);
+        let mut forwarded = forwarded_headers(annotations, self.port);
+        forwarded.uses_forwarded_host = annotations.value(settings::USE_FORWARDED_HEADERS)
+            && !sidecars_check_host(self.resolver.snapshot, ingress.namespace());
         let mut policies = self.policies(
             ingress,
             [
-                (&[], Some(PolicyKind::ForwardedHeaders(forwarded_headers(annotations, self.port)))),
+                (&[], Some(PolicyKind::ForwardedHeaders(forwarded))),
                 (&[settings::ENABLE_CORS], nginx::cors(annotations)),
                 (&[settings::PROXY_BODY_SIZE], Some(PolicyKind::BodyLimit(body_limit))),
                 (&[settings::PROXY_REQUEST_BUFFERING], Some(PolicyKind::RequestBuffering(buffers))),
@@ -297,6 +303,22 @@ pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Resu
     Ok(Some(ClientValidation { source, secret, certificate }))
 }
 
+/// Whether a policy may check the `Host` of requests at a sidecar of this namespace. Backends then keep the original
+/// `Host`, because a client could evade that policy by its own `X-Forwarded-Host`.
+fn sidecars_check_host(snapshot: &Snapshot, namespace: &str) -> bool {
+    snapshot.policies::<AuthorizationPolicy>(namespace).any(|(stored, policy)| {
+        let scope = policy.scope();
+        let is_for_gateways = match scope.selector {
+            Some(selector) => Class::of_labels(snapshot, &selector.match_labels).is_some(),
+            None => {
+                scope.has_targets()
+                    && scope.targets().filter_map(|target| target.id(stored.id())).all(|id| id.kind != Kind::Service)
+            }
+        };
+        policy.reads_host() && !is_for_gateways
+    })
+}
+
 fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeaders {
     let is_on = |flag| annotations.value(flag);
     let has_proxy_protocol = is_on(settings::USE_PROXY_PROTOCOL);
@@ -309,7 +331,7 @@ fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeader
     let listener_decides = trusts_proxy && header == "x-forwarded-for" && ranges.is_none();
     ForwardedHeaders {
         port,
-        uses_forwarded_host: trusts_proxy,
+        uses_forwarded_host: false,
         keeps_hops: trusts_proxy && is_on(settings::COMPUTE_FULL_FORWARDED_FOR),
         allows_underscores: is_on(settings::ENABLE_UNDERSCORES_IN_HEADERS),
         real_ip_header: if reads_header && !listener_decides { header } else { String::new() },
