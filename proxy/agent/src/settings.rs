@@ -598,6 +598,9 @@ types::limits! {
         /// The drain time: after `drain-delay`, open requests and connections have this time to finish. If it is unset,
         /// the mesh's `terminationDrainDuration` applies, or else 30 seconds.
         pub drain_timeout: Option<Duration> = None,
+        /// How long a connection drains while its proxy keeps running, because its listener has changed or its client's
+        /// certificate expires.
+        pub reconnect_timeout: Duration = Duration::from_secs(30),
         /// How long an idle HTTP connection stays open for one more request when it drains. The default is a second
         /// longer than the clients of Node.js and HTTPX keep an idle connection.
         pub drain_idle_timeout: Duration = Duration::from_secs(6),

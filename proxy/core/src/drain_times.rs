@@ -1,8 +1,8 @@
 //! How long connections may drain.
 //!
 //! - A proxy has one drain time: that of its flag, else that of the control plane, else the default.
-//! - An idle HTTP connection waits for one more request, because its client may be sending one already. It never waits
-//!   longer than the drain time, or than the proxy can serve that request.
+//! - An idle HTTP connection waits for one more request, because its client may be sending one already. When the proxy
+//!   stops, it waits neither longer than the drain time, nor longer than the proxy can serve that request.
 
 use std::time::Duration;
 
@@ -45,17 +45,10 @@ impl DrainTimes {
         self.of_flag.or(*self.of_control_plane.lock()).unwrap_or(DRAIN_TIME_DEFAULT)
     }
 
-    /// The same for a connection that drains while its proxy keeps running, because its listener has changed or its
-    /// client's certificate expires. The mesh's drain time must neither prolong an old configuration nor cut requests
-    /// here.
-    pub(crate) fn reconnect_time(&self) -> Duration {
-        self.of_flag.unwrap_or(DRAIN_TIME_DEFAULT).min(DRAIN_TIME_DEFAULT)
-    }
-
     /// How long an HTTP connection that drains stays open without a request.
     pub(crate) fn idle_timeout(&self, is_mesh_client: bool) -> Duration {
         let useful = match *self.serving_time.lock() {
-            None => return self.idle_timeout.min(self.reconnect_time()),
+            None => return self.idle_timeout,
             // The control plane tells the proxies of the mesh to leave, which takes less than this.
             Some(_) if is_mesh_client => PRE_STOP_DELAY,
             Some(serving_time) => serving_time.max(PRE_STOP_DELAY),

@@ -366,7 +366,7 @@ impl AcceptLoop {
         binding: Option<BindingGuard<'_>>,
     ) -> CloseReason {
         let limit = loop {
-            let drain_time = self.shared.drain_times.reconnect_time();
+            let drain_time = self.shared.limits.reconnect_timeout;
             let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
             certificate = tokio::select! {
                 biased;
@@ -397,8 +397,7 @@ impl AcceptLoop {
 
     /// How long a connection may drain. Unless its listener closes, it drains because that listener has changed.
     fn drain_limit(&self) -> Duration {
-        let times = &self.shared.drain_times;
-        if self.is_closing() { times.drain_time() } else { times.reconnect_time() }
+        if self.is_closing() { self.shared.drain_times.drain_time() } else { self.shared.limits.reconnect_timeout }
     }
 
     /// Waits for `limit`. On shutdown, an application's connections stay open until it exits, as long as they get new

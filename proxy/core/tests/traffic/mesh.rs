@@ -287,6 +287,7 @@ impl Mesh {
                 warming_timeout: Duration::from_secs(1),
                 drain_delay: Duration::ZERO,
                 drain_timeout: Some(Duration::from_secs(2)),
+                reconnect_timeout: Duration::from_secs(2),
                 drain_idle_timeout: Duration::from_secs(1),
                 ..Limits::default()
             },

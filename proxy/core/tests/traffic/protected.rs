@@ -97,6 +97,7 @@ impl ProtectedWorkload {
         let mut config = mesh.config("server", &dir);
         // No connection may close merely because it has drained.
         config.limits.drain_timeout = Some(Duration::from_mins(10));
+        config.limits.reconnect_timeout = Duration::from_mins(10);
         let proxy = Proxy::ready(config).await;
         let mut this = Self { mesh, proxy, port: free_port(), app, changes: 0, _tcp: tcp, _dir: dir };
         this.apply(&Policies::default()).await;
