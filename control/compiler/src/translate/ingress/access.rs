@@ -18,8 +18,7 @@ use types::{
 use super::{ACME_CHALLENGES, Translation, nginx};
 use crate::{
     mesh::{
-        Snapshot,
-        gateway_api::NOT_PERMITTED,
+        gateway_api::{NOT_PERMITTED, Resolver},
         ingress::{Class, Dialect, IngressHost, Location, PathKind, ServedIngress},
     },
     translate::{basic_auth, source_of, with_return_url},
@@ -131,8 +130,9 @@ impl<'a> Translation<'a> {
         let buffers = annotations.value(settings::PROXY_REQUEST_BUFFERING);
         let limits = client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits);
         let mut forwarded = forwarded_headers(annotations, self.port);
+        let mut backends = [location].into_iter().chain(location.canary.as_deref());
         forwarded.uses_forwarded_host = annotations.value(settings::USE_FORWARDED_HEADERS)
-            && !sidecars_check_host(self.resolver.snapshot, ingress.namespace());
+            && !backends.any(|one| may_check_host(self.resolver, one));
         let mut policies = self.policies(
             ingress,
             [
@@ -303,9 +303,14 @@ pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Resu
     Ok(Some(ClientValidation { source, secret, certificate }))
 }
 
-/// Whether a policy may check the `Host` of requests at a sidecar of this namespace. Backends then keep the original
-/// `Host`, because a client could evade that policy by its own `X-Forwarded-Host`.
-fn sidecars_check_host(snapshot: &Snapshot, namespace: &str) -> bool {
+/// Whether a policy may check the `Host` of requests at the sidecars of a location's backend. That backend then keeps
+/// the original `Host`, because a client could evade the policy by its own `X-Forwarded-Host`.
+fn may_check_host(Resolver { snapshot, registry, .. }: Resolver<'_>, location: &Location<'_>) -> bool {
+    let own = location.ingress.namespace();
+    // An `ExternalName` can lead to another namespace.
+    let service = location.backend.service.as_ref();
+    let host = service.and_then(|service| registry.resolve(&snapshot.domain.fqdn(&service.name, own), own));
+    let namespace = host.map_or(own, |host| host.namespace());
     snapshot.policies::<AuthorizationPolicy>(namespace).any(|(stored, policy)| {
         let scope = policy.scope();
         let is_for_gateways = match scope.selector {
