@@ -16,7 +16,7 @@ use proto::etcdserverpb::{PutRequest, kv_client::KvClient};
 use serde_json::{Value, json};
 use tls::{Credentials, ExpectedPeer, H2, Svid};
 use tokio::{
-    net::TcpStream,
+    net::TcpSocket,
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
@@ -254,7 +254,10 @@ type Connection = (h2::client::SendRequest<Bytes>, AbortOnDropHandle<Result<(), 
 async fn connect((address, name): (SocketAddr, &'static str), credentials: &Credentials) -> Option<Connection> {
     let server = SpiffeId::parse("spiffe://cluster.local/ns/meshstore-system/sa/server").unwrap();
     let connector = TlsConnector::from(tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), H2));
-    let socket = TcpStream::connect(address).await.ok()?;
+    // A client without a certificate is known by its address, so the attacker must not share that of the other clients.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+    let socket = socket.connect(address).await.ok()?;
     socket.set_nodelay(true).unwrap();
     let stream = connector.connect(ServerName::try_from(name).unwrap(), socket).await.ok()?;
     let (requests, connection) = h2::client::Builder::new().initial_window_size(0).handshake(stream).await.ok()?;
