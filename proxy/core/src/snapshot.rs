@@ -316,8 +316,13 @@ impl SnapshotBuilder {
             let old_tables = self.routes.outdated(&routes, is_resuming);
             let old_listeners = self.listeners.outdated(&listeners, is_resuming);
             let of_listeners: HashSet<_> = old_listeners.iter().flat_map(|listener| listener.clusters()).collect();
+            let retired = retired_tables
+                .as_ref()
+                .filter(|retired| removed.iter().any(|name| retired.uses_cluster(name)) && may_wait(retired.until));
             self.drop_clusters(&mut clusters, &removed, |name| {
-                of_listeners.contains(name) || old_tables.iter().any(|table| table.clusters.contains(name))
+                of_listeners.contains(name)
+                    || retired.is_some_and(|retired| retired.uses_cluster(name))
+                    || old_tables.iter().any(|table| table.clusters.contains(name))
             });
         }
         let is_dropped = |name| self.current.clusters.contains_key(name) && !clusters.contains_key(name);

@@ -4,7 +4,8 @@
 //! revision and the route of the other.
 //!
 //! - The old listeners and tables stay active until all new ones are ready, but no longer than the warming timeout.
-//! - A connection gets its new listener a moment after the switch. Until then, it finds the old table.
+//! - A connection gets its new listener a moment after the switch. Until then, it finds the old table, and the clusters
+//!   of that table.
 
 use std::{
     sync::Arc,
@@ -43,6 +44,11 @@ impl RetiredTables {
     /// The old table `name`, if `version` is that of a replaced listener.
     pub(super) fn get(&self, name: &str, version: u64) -> Option<&Arc<RouteTable>> {
         self.versions.contains(&version).then(|| self.tables.get(name))?
+    }
+
+    /// Whether a connection of a replaced listener may still be routed to this cluster.
+    pub(super) fn uses_cluster(&self, name: &str) -> bool {
+        !self.versions.is_empty() && self.tables.values().any(|table| table.clusters.contains(name))
     }
 }
 

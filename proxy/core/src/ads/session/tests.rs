@@ -383,7 +383,15 @@ async fn a_connection_of_a_replaced_listener_finds_the_old_table_after_a_joint_u
     let system_version_info = VIRTUAL_HOSTS_FOLLOW.to_owned();
     gateway.respond(DeltaDiscoveryResponse { system_version_info, ..response([template(0, 1)]) });
     assert!(Arc::ptr_eq(&old, &listener(&mut gateway)), "the listener waits for its virtual hosts");
+    let before_switch = Instant::now();
     gateway.send([virtual_host("new.test", "new.test", HOST)]);
     let new = listener(&mut gateway);
     assert_eq!([has_new_host(&gateway, &old), has_new_host(&gateway, &new)], [false, true]);
+
+    let clusters = RESOURCE_TYPES.iter().find(|one| one.type_url == cluster(HOST).1.type_url).unwrap();
+    let builder = &mut gateway.client.builder;
+    builder.remove(clusters, HOST);
+    let built = builder.build(before_switch);
+    assert!(built.snapshot.clusters.contains_key(HOST), "the old table keeps a removed cluster");
+    assert!(!builder.build(built.rebuild_at.unwrap()).snapshot.clusters.contains_key(HOST));
 }
