@@ -86,8 +86,9 @@ async fn redis_sentinel_promotes_a_replica() {
     hosts[2].start("redis", &redis("two", "10.0.0.2 6379"));
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.2 set key value"), "OK").await;
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 get key"), "value").await;
+    // Sentinel gives up a failover if its `INFO` of the replica is old, and retries after two failover timeouts.
     let settings = "protected-mode no\nsentinel resolve-hostnames yes\nsentinel monitor main one.redis 6379 1\n\
-         sentinel down-after-milliseconds main 2000\n";
+         sentinel down-after-milliseconds main 2000\nsentinel failover-timeout main 5000\n";
     hosts[0].write("settings", settings);
     hosts[0].run("cp settings sentinel.conf").await.unwrap();
     hosts[0].serve("sentinel", "--protocol tcp --port 26379 -- ./redis-server sentinel.conf --sentinel").await;
