@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use hdrhistogram::Histogram;
 
-use crate::mesh::{AccessLogEntry, ReportedCall, TapFilter, Traffic, TrafficPeer};
+use crate::mesh::{AccessLogEntry, Outcome, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
 /// Longer requests count as this long: about 38 hours.
 const LATENCY_MICROS_MAX: u64 = 1 << 37;
@@ -31,22 +31,73 @@ macro_rules! traffic_fields {
         [
             $($access)+.succeeded, $($access)+.client_errors, $($access)+.server_errors, $($access)+.no_response,
             $($access)+.request_bytes, $($access)+.response_bytes, $($access)+.duration_micros, $($access)+.retried_attempts,
-            $($access)+.denied_requests, $($access)+.connections, $($access)+.closed_connections, $($access)+.failed_connections,
-            $($access)+.denied_connections, $($access)+.tcp_received_bytes, $($access)+.tcp_sent_bytes,
+            $($access)+.legacy_denied_requests, $($access)+.connections, $($access)+.closed_connections, $($access)+.failed_connections,
+            $($access)+.legacy_denied_connections, $($access)+.tcp_received_bytes, $($access)+.tcp_sent_bytes,
         ]
     };
     (gauges: $($access:tt)+) => {
         [$($access)+.open_connections, $($access)+.active_requests, $($access)+.hung_requests, $($access)+.longest_wait_micros]
     };
     (maps: $($access:tt)+) => {
-        [$($access)+.latencies, $($access)+.statuses, $($access)+.grpc_statuses]
+        [$($access)+.latencies, $($access)+.statuses, $($access)+.grpc_statuses, $($access)+.outcomes]
     };
     (histograms: $($access:tt)+) => {
         [$($access)+.durations, $($access)+.request_sizes, $($access)+.response_sizes]
     };
 }
 
+impl Outcome {
+    /// Whether a proxy has replied in place of the application. Such a reply says nothing about the backend.
+    pub fn is_reply(self) -> bool {
+        (Self::Denied..Self::NoEndpoint).contains(&self)
+    }
+
+    /// Whether a proxy has tried to reach the application, and has failed. That counts against the backend.
+    pub fn is_failed_attempt(self) -> bool {
+        self >= Self::NoEndpoint
+    }
+
+    /// Its key in [`Traffic::outcomes`], and in the `reply_sources` of an edge.
+    pub fn key(self) -> u64 {
+        self as u64
+    }
+
+    /// The outcome with this [`Self::key`]. `None` if this release does not know it.
+    pub fn from_key(key: u64) -> Option<Self> {
+        Self::try_from(i32::try_from(key).ok()?).ok()
+    }
+
+    /// Its name in logs, spans and JSON, such as `connect_refused`.
+    pub fn name(self) -> String {
+        self.as_str_name().trim_start_matches("OUTCOME_").to_ascii_lowercase()
+    }
+}
+
 impl Traffic {
+    /// The requests and connections with this outcome. It is 0 for [`Outcome::Answered`], which has other counters.
+    pub fn count(&self, outcome: Outcome) -> u64 {
+        self.outcomes.get(&outcome.key()).copied().unwrap_or_default()
+    }
+
+    /// The requests and connections that a proxy has replied to.
+    pub fn replies(&self) -> u64 {
+        self.replies_by_outcome().map(|(_, count)| count).fold(0, u64::saturating_add)
+    }
+
+    /// Each kind of reply that has occurred, with its count.
+    pub fn replies_by_outcome(&self) -> impl Iterator<Item = (Outcome, u64)> {
+        let known = self.outcomes.iter().filter_map(|(key, count)| Some((Outcome::from_key(*key)?, *count)));
+        known.filter(|(outcome, _)| outcome.is_reply())
+    }
+
+    /// Counts requests or connections in [`Self::outcomes`], unless the application has answered them.
+    pub fn add_outcome(&mut self, outcome: Outcome, count: u64) {
+        if count > 0 && !matches!(outcome, Outcome::Unknown | Outcome::Answered) {
+            let sum = self.outcomes.entry(outcome.key()).or_default();
+            *sum = sum.saturating_add(count);
+        }
+    }
+
     /// Adds the traffic of another edge in the same time.
     pub fn add(&mut self, more: &Self) {
         let add = |(sum, more): (&mut u64, &u64)| *sum = sum.saturating_add(*more);

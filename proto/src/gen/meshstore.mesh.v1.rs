@@ -3834,7 +3834,7 @@ pub struct ReportedEdge {
     #[prost(string, tag = "7")]
     pub route: ::prost::alloc::string::String,
 }
-/// Requests with the same response. The fields are labels of Istio's metrics.
+/// Requests with the same response. The fields other than `outcome` are labels of Istio's metrics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Responses {
     /// The HTTP status; 0 without a response.
@@ -3850,7 +3850,11 @@ pub struct Responses {
     pub flags: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub count: u64,
+    /// Only in reports.
+    #[prost(enumeration = "Outcome", tag = "6")]
+    pub outcome: i32,
 }
+/// Replies of the mesh are only in `outcomes`, and in what Istio's metrics need: the histograms of reports and totals.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Traffic {
     /// Requests whose response was below 400.
@@ -3894,11 +3898,11 @@ pub struct Traffic {
     /// The `connections` that reached no endpoint, or that it has reset in place of a response.
     #[prost(uint64, tag = "14")]
     pub failed_connections: u64,
-    /// The `connections`, and the requests, that the destination's proxy has denied.
+    /// Only from release 0.4.0: the `connections`, and the requests, that the destination's proxy has denied.
     #[prost(uint64, tag = "15")]
-    pub denied_connections: u64,
+    pub legacy_denied_connections: u64,
     #[prost(uint64, tag = "16")]
-    pub denied_requests: u64,
+    pub legacy_denied_requests: u64,
     /// The bytes from the clients of `connections`, and to them.
     #[prost(uint64, tag = "17")]
     pub tcp_received_bytes: u64,
@@ -3923,6 +3927,9 @@ pub struct Traffic {
     pub statuses: ::prost::alloc::collections::BTreeMap<u64, u64>,
     #[prost(btree_map = "uint64, uint64", tag = "25")]
     pub grpc_statuses: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// Requests and connections by `Outcome`, without those that the application has answered.
+    #[prost(btree_map = "uint64, uint64", tag = "26")]
+    pub outcomes: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObserveRequest {
@@ -4122,6 +4129,12 @@ pub struct Edge {
     /// Why the last failed request or connection has failed, if a proxy knows that.
     #[prost(string, tag = "11")]
     pub reason: ::prost::alloc::string::String,
+    /// By `Outcome`: the resource that has last caused such a reply, as "KIND NAMESPACE/NAME", if one is known.
+    #[prost(btree_map = "uint64, string", tag = "12")]
+    pub reply_sources: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
@@ -4296,9 +4309,11 @@ pub struct AccessLogEntry {
     /// Why a filter of the built-in proxy denied the request, for example "password". Otherwise it is empty.
     #[prost(string, tag = "26")]
     pub denial_reason: ::prost::alloc::string::String,
-    /// The resource that denied the request, as "KIND NAMESPACE/NAME". It is empty if no single resource did.
+    /// The resource that caused the proxy's reply, as "KIND NAMESPACE/NAME". It is empty if no single resource did.
     #[prost(string, tag = "27")]
     pub denial_source: ::prost::alloc::string::String,
+    #[prost(enumeration = "Outcome", tag = "28")]
+    pub outcome: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordedRequestsRequest {
@@ -4638,6 +4653,106 @@ pub struct UserLogouts {
     /// The type SignOuts of common/oidc, as JSON.
     #[prost(bytes = "bytes", tag = "2")]
     pub sessions: ::prost::bytes::Bytes,
+}
+/// How a request or connection has ended. The history stores these numbers, and sidecars send them to each other.
+///
+/// From 10 to 29, a proxy has replied in place of the application. From 30, the attempt to reach the application has
+/// failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Outcome {
+    /// An entry of release 0.4.0 or of Envoy that cannot be classified.
+    Unknown = 0,
+    /// The application has responded, with any status.
+    Answered = 1,
+    /// The client has disconnected before a response.
+    ClientLeft = 2,
+    /// By an authorization policy, an authorizer, a source address, a script, or STRICT mTLS.
+    Denied = 10,
+    /// No valid JWT, API key, password, client certificate or session.
+    Unauthenticated = 11,
+    /// By a rate limit, a quota, a concurrency limit or a body size.
+    Limited = 12,
+    /// By a route or a login.
+    Redirected = 13,
+    /// A direct response, a CORS preflight, an injected abort, or a script's response.
+    Responded = 14,
+    /// No route matches, the route is closed, or its cluster is missing.
+    NoRoute = 15,
+    /// The request is malformed or incomplete.
+    BadRequest = 16,
+    /// By the proxy's own budget, or a circuit breaker.
+    Overloaded = 17,
+    /// An authorizer, an identity provider, a JWKS, a rate limit service or a script has failed.
+    ProviderFailed = 18,
+    /// The service has no healthy endpoint.
+    NoEndpoint = 30,
+    /// The host name has no address.
+    DnsFailed = 31,
+    /// The endpoint, or the workload behind its sidecar, does not listen.
+    ConnectRefused = 32,
+    /// The connection attempt has timed out, or the host is unreachable.
+    ConnectTimeout = 33,
+    /// The TLS handshake has failed, or the endpoint's identity is not accepted.
+    TlsFailed = 34,
+    /// The endpoint has reset the connection or stream, or its response is malformed.
+    Reset = 35,
+    /// The endpoint has not responded in time.
+    ResponseTimeout = 36,
+}
+impl Outcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "OUTCOME_UNKNOWN",
+            Self::Answered => "OUTCOME_ANSWERED",
+            Self::ClientLeft => "OUTCOME_CLIENT_LEFT",
+            Self::Denied => "OUTCOME_DENIED",
+            Self::Unauthenticated => "OUTCOME_UNAUTHENTICATED",
+            Self::Limited => "OUTCOME_LIMITED",
+            Self::Redirected => "OUTCOME_REDIRECTED",
+            Self::Responded => "OUTCOME_RESPONDED",
+            Self::NoRoute => "OUTCOME_NO_ROUTE",
+            Self::BadRequest => "OUTCOME_BAD_REQUEST",
+            Self::Overloaded => "OUTCOME_OVERLOADED",
+            Self::ProviderFailed => "OUTCOME_PROVIDER_FAILED",
+            Self::NoEndpoint => "OUTCOME_NO_ENDPOINT",
+            Self::DnsFailed => "OUTCOME_DNS_FAILED",
+            Self::ConnectRefused => "OUTCOME_CONNECT_REFUSED",
+            Self::ConnectTimeout => "OUTCOME_CONNECT_TIMEOUT",
+            Self::TlsFailed => "OUTCOME_TLS_FAILED",
+            Self::Reset => "OUTCOME_RESET",
+            Self::ResponseTimeout => "OUTCOME_RESPONSE_TIMEOUT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OUTCOME_UNKNOWN" => Some(Self::Unknown),
+            "OUTCOME_ANSWERED" => Some(Self::Answered),
+            "OUTCOME_CLIENT_LEFT" => Some(Self::ClientLeft),
+            "OUTCOME_DENIED" => Some(Self::Denied),
+            "OUTCOME_UNAUTHENTICATED" => Some(Self::Unauthenticated),
+            "OUTCOME_LIMITED" => Some(Self::Limited),
+            "OUTCOME_REDIRECTED" => Some(Self::Redirected),
+            "OUTCOME_RESPONDED" => Some(Self::Responded),
+            "OUTCOME_NO_ROUTE" => Some(Self::NoRoute),
+            "OUTCOME_BAD_REQUEST" => Some(Self::BadRequest),
+            "OUTCOME_OVERLOADED" => Some(Self::Overloaded),
+            "OUTCOME_PROVIDER_FAILED" => Some(Self::ProviderFailed),
+            "OUTCOME_NO_ENDPOINT" => Some(Self::NoEndpoint),
+            "OUTCOME_DNS_FAILED" => Some(Self::DnsFailed),
+            "OUTCOME_CONNECT_REFUSED" => Some(Self::ConnectRefused),
+            "OUTCOME_CONNECT_TIMEOUT" => Some(Self::ConnectTimeout),
+            "OUTCOME_TLS_FAILED" => Some(Self::TlsFailed),
+            "OUTCOME_RESET" => Some(Self::Reset),
+            "OUTCOME_RESPONSE_TIMEOUT" => Some(Self::ResponseTimeout),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod observe_client {
