@@ -3854,7 +3854,7 @@ pub struct Responses {
     #[prost(enumeration = "Outcome", tag = "6")]
     pub outcome: i32,
 }
-/// Replies of the mesh are only in `outcomes`, and in what Istio's metrics need: the histograms of reports and totals.
+/// Replies of the mesh are only in `outcomes`, and in Istio's histograms: `durations`, the sizes, and their sums.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Traffic {
     /// Requests whose response was below 400.
@@ -4675,7 +4675,7 @@ pub enum Outcome {
     Limited = 12,
     /// By a route or a login.
     Redirected = 13,
-    /// A direct response, a CORS preflight, an injected abort, or a script's response.
+    /// A direct response, a CORS preflight, or a script's response.
     Responded = 14,
     /// No route matches, the route is closed, or its cluster is missing.
     NoRoute = 15,
@@ -4685,6 +4685,8 @@ pub enum Outcome {
     Overloaded = 17,
     /// An authorizer, an identity provider, a JWKS, a rate limit service or a script has failed.
     ProviderFailed = 18,
+    /// By fault injection.
+    Aborted = 19,
     /// The service has no healthy endpoint.
     NoEndpoint = 30,
     /// The host name has no address.
@@ -4719,6 +4721,7 @@ impl Outcome {
             Self::BadRequest => "OUTCOME_BAD_REQUEST",
             Self::Overloaded => "OUTCOME_OVERLOADED",
             Self::ProviderFailed => "OUTCOME_PROVIDER_FAILED",
+            Self::Aborted => "OUTCOME_ABORTED",
             Self::NoEndpoint => "OUTCOME_NO_ENDPOINT",
             Self::DnsFailed => "OUTCOME_DNS_FAILED",
             Self::ConnectRefused => "OUTCOME_CONNECT_REFUSED",
@@ -4743,6 +4746,7 @@ impl Outcome {
             "OUTCOME_BAD_REQUEST" => Some(Self::BadRequest),
             "OUTCOME_OVERLOADED" => Some(Self::Overloaded),
             "OUTCOME_PROVIDER_FAILED" => Some(Self::ProviderFailed),
+            "OUTCOME_ABORTED" => Some(Self::Aborted),
             "OUTCOME_NO_ENDPOINT" => Some(Self::NoEndpoint),
             "OUTCOME_DNS_FAILED" => Some(Self::DnsFailed),
             "OUTCOME_CONNECT_REFUSED" => Some(Self::ConnectRefused),
