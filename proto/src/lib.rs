@@ -18,7 +18,7 @@ mod rejection;
 mod traffic;
 
 #[cfg(feature = "full")]
-pub use traffic::{add_latency, is_denial, latency_bucket, method_exists};
+pub use traffic::{add_latency, latency_bucket, method_exists};
 mod type_names;
 
 pub use audit::{AuditEvent, audited};

@@ -31,8 +31,9 @@ macro_rules! traffic_fields {
         [
             $($access)+.succeeded, $($access)+.client_errors, $($access)+.server_errors, $($access)+.no_response,
             $($access)+.request_bytes, $($access)+.response_bytes, $($access)+.duration_micros, $($access)+.retried_attempts,
-            $($access)+.legacy_denied_requests, $($access)+.connections, $($access)+.closed_connections, $($access)+.failed_connections,
-            $($access)+.legacy_denied_connections, $($access)+.tcp_received_bytes, $($access)+.tcp_sent_bytes,
+            $($access)+.legacy_denied_requests, $($access)+.connections, $($access)+.closed_connections,
+            $($access)+.failed_connections, $($access)+.legacy_denied_connections, $($access)+.tcp_received_bytes,
+            $($access)+.tcp_sent_bytes,
         ]
     };
     (gauges: $($access:tt)+) => {
@@ -92,7 +93,7 @@ impl Traffic {
 
     /// Counts requests or connections in [`Self::outcomes`], unless the application has answered them.
     pub fn add_outcome(&mut self, outcome: Outcome, count: u64) {
-        if count > 0 && !matches!(outcome, Outcome::Unknown | Outcome::Answered) {
+        if count > 0 && outcome != Outcome::Answered {
             let sum = self.outcomes.entry(outcome.key()).or_default();
             *sum = sum.saturating_add(count);
         }
@@ -181,10 +182,10 @@ impl AccessLogEntry {
     }
 
     /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has
-    /// no status: its flags say whether it failed.
+    /// no status: its outcome and its flags say whether it failed.
     pub fn has_failed(&self) -> bool {
         if self.protocol == "TCP" {
-            return !matches!(self.response_flags.as_str(), "" | "-");
+            return self.outcome().is_reply() || !matches!(self.response_flags.as_str(), "" | "-");
         }
         self.classified().succeeded == 0
     }
@@ -200,9 +201,9 @@ impl AccessLogEntry {
         traffic
     }
 
-    /// Whether the destination's proxy has denied it.
+    /// Whether a proxy has denied it.
     pub fn is_denied(&self) -> bool {
-        self.inbound && is_denial(&self.details)
+        self.outcome() == Outcome::Denied
     }
 
     /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the userinfo in the
@@ -231,11 +232,6 @@ pub fn method_exists(grpc_status: u32) -> bool {
     !matches!(grpc_status, 7 | 12 | 16)
 }
 
-/// Whether Envoy's response code details are those of an authorization policy.
-pub fn is_denial(details: &str) -> bool {
-    details.starts_with("rbac_access_denied") || details.starts_with("ext_authz_denied")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -250,6 +246,15 @@ mod tests {
             add_latency(&mut latencies, counted, 1);
             assert_eq!(latencies.len(), 1, "the control plane puts {counted} into the same bucket again");
         }
+    }
+
+    #[test]
+    fn an_outcome_is_a_reply_or_a_failed_attempt_by_its_number() {
+        for (key, outcome) in (0..100).filter_map(|key| Some((key, Outcome::from_key(key)?))) {
+            assert_eq!((outcome.is_reply(), outcome.is_failed_attempt()), ((10..30).contains(&key), key >= 30));
+            assert_eq!(outcome.key(), key);
+        }
+        assert_eq!(Outcome::ConnectRefused.name(), "connect_refused");
     }
 
     #[test]

@@ -166,7 +166,7 @@ impl Denial {
             Self::NoCredential | Self::UnknownCredential => DenialReason::ApiCredential,
             Self::Suspended | Self::NoProduct => DenialReason::ApiClient,
         };
-        let mut reply = LocalReply::new(status, body).denying(reason, details);
+        let mut reply = LocalReply::denying(reason, details, status, body);
         if status == StatusCode::UNAUTHORIZED {
             reply.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("ApiKey"));
         }

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use proto::mesh::Outcome;
+
 /// The cause of a local reply that keeps a request from its endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
@@ -72,6 +74,29 @@ pub enum DenialReason {
     /// A script has responded with an error status.
     #[display("script_denied")]
     ScriptDenied,
+}
+
+impl DenialReason {
+    /// The outcome of a request that is denied for this reason.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self {
+            Self::NoAllowRule
+            | Self::DenyRule(_)
+            | Self::AuthorizerDenied
+            | Self::ApiClient
+            | Self::SourceAddress
+            | Self::ScriptDenied => Outcome::Denied,
+            Self::InvalidJwt(_)
+            | Self::ApiCredential
+            | Self::ClientCertificate
+            | Self::Password
+            | Self::LoginRequired
+            | Self::LoginFailed => Outcome::Unauthenticated,
+            Self::RateLimited | Self::BodyTooLarge => Outcome::Limited,
+            Self::InvalidHost => Outcome::BadRequest,
+            Self::ProviderUnusable(_) | Self::AuthorizerFailed | Self::RateLimitUnavailable => Outcome::ProviderFailed,
+        }
+    }
 }
 
 /// The resource of this `kind` that has a rule. Istio names a rule `ns[default]-policy[reviews]-rule[0]`.

@@ -5,6 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use message::RequestHead;
+use proto::mesh::Outcome;
 
 use crate::{ConnectionInfo, Denial, DenialReason, Direction, HttpInfo, RequestView, ResponseFlags, StreamInfo};
 
@@ -78,8 +79,12 @@ impl FilterRequest<'_> {
 }
 
 /// A response that the proxy generates itself, without an endpoint.
-#[derive(Clone, Debug, Default)]
+///
+/// It has no default, so that no filter can reply without an outcome.
+#[derive(Clone, Debug)]
 pub struct LocalReply {
+    /// Why the proxy replies. Telemetry then does not count the request for the backend.
+    pub outcome: Outcome,
     /// The response's status.
     pub status: StatusCode,
     /// It may be empty.
@@ -98,14 +103,29 @@ pub struct LocalReply {
 
 impl LocalReply {
     /// A local reply with a plain body.
-    pub fn new(status: StatusCode, body: &'static str) -> Self {
-        Self { status, body: Bytes::from_static(body.as_bytes()), ..Self::default() }
+    pub fn new(outcome: Outcome, status: StatusCode, body: &'static str) -> Self {
+        Self {
+            outcome,
+            status,
+            body: Bytes::from_static(body.as_bytes()),
+            headers: HeaderMap::new(),
+            grpc_status: None,
+            flags: ResponseFlags::default(),
+            details: None,
+            denial: None,
+        }
     }
 
-    /// Makes the reply a denial, with these response code details.
-    #[must_use]
-    pub fn denying(self, reason: DenialReason, details: impl Into<Arc<str>>) -> Self {
-        Self { details: Some(details.into()), denial: Some(Box::new(Denial { reason, source: None })), ..self }
+    /// A denial with a plain body, and with these response code details.
+    pub fn denying(reason: DenialReason, details: impl Into<Arc<str>>, status: StatusCode, body: &'static str) -> Self {
+        let reply = Self::new(reason.outcome(), status, body);
+        Self { details: Some(details.into()), denial: Some(Box::new(Denial { reason, source: None })), ..reply }
+    }
+
+    /// The denial of a request whose body exceeds a limit.
+    pub fn body_too_large() -> Self {
+        let status = StatusCode::PAYLOAD_TOO_LARGE;
+        Self::denying(DenialReason::BodyTooLarge, "request_payload_too_large", status, "Payload Too Large")
     }
 
     /// Names the source of a denial that has none yet. The runner does this for the filters that a route has of its

@@ -8,6 +8,7 @@ use std::{
 
 use http::Version;
 use message::Headers;
+use proto::mesh::Outcome;
 
 use super::{ConnectionInfo, Denial, Direction, PeerLabels, ResponseFlags};
 
@@ -42,6 +43,10 @@ pub struct StreamInfo {
     pub attempts: u32,
     /// Why the proxy rejected a connection.
     pub rejection: Option<String>,
+    /// Who has answered, or at which stage the attempt has failed.
+    pub outcome: Outcome,
+    /// The resource that has caused the proxy's own reply, as `KIND NAMESPACE/NAME`.
+    pub reply_source: Option<String>,
 }
 
 /// What only requests have.
@@ -113,6 +118,8 @@ impl StreamInfo {
             upstream: None,
             attempts: 0,
             rejection: None,
+            outcome: Outcome::Unknown,
+            reply_source: None,
         }
     }
 

@@ -45,6 +45,8 @@ pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
 /// The field of a route's [`DISCOVERY_METADATA`] with the index of its entry in the `http` of a `VirtualService`.
 pub const ROUTE_INDEX_KEY: &str = "entry";
+/// The field of a route's [`DISCOVERY_METADATA`] that marks its direct response as that of a closed route.
+pub const CLOSED_ROUTE_KEY: &str = "closed";
 /// The characters of the random suffixes of instances' names. Source: `rand.String` of Kubernetes.
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated

@@ -17,9 +17,13 @@ pub const MULTIPLEXED_HTTP1_ALPN: &[u8] = b"meshstore-multiplexed-http1/1";
 pub const HALF_CLOSE_HTTP1_ALPN: &[u8] = b"meshstore-half-close-http1/1";
 /// The start of an ALPN protocol that names the called instance. No server selects this protocol.
 pub const INSTANCE_ALPN_PREFIX: &[u8] = b"meshstore-instance/";
-/// In a response from a sidecar: its workload did not get the request, because the workload's port is closed.
+/// In a response from a sidecar: its workload has not answered. The value is [`WORKLOAD_CLOSED_VALUE`], or the number
+/// of the request's `Outcome`.
+///
+/// Outcomes share this name because sidecars of all releases remove it from their workload's responses. A workload
+/// behind an older sidecar could forge a new name.
 pub const WORKLOAD_CLOSED_HEADER: &str = "x-meshstore-workload-closed";
-/// The value of [`WORKLOAD_CLOSED_HEADER`] in this version.
+/// The value of [`WORKLOAD_CLOSED_HEADER`] if the workload did not get the request, because its port is closed.
 pub const WORKLOAD_CLOSED_VALUE: &str = "1";
 /// In a request from a gateway: the number of gateways that the request has passed.
 pub const HOPS_HEADER: &str = "x-meshstore-hops";

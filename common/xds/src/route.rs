@@ -40,7 +40,8 @@ use proto::google::protobuf::Any;
 use types::{
     Regex,
     names::{
-        ALLOW_ANY_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label,
+        ALLOW_ANY_ROUTE, CLOSED_ROUTE_KEY, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY,
+        ROUTE_INDEX_KEY, route_label,
     },
 };
 
@@ -131,6 +132,8 @@ pub struct Route {
     pub host_has_login: bool,
     /// Whether it has a `runtime_fraction`, or follows a route that has one. See [`RouteTable::shares`].
     pub is_share: bool,
+    /// Whether its direct response stands for an action that cannot work, such as a missing backend.
+    pub is_closed: bool,
 }
 
 #[derive(Debug)]
@@ -626,6 +629,7 @@ impl Route {
             depends_on_path: false,
             host_has_login: false,
             is_share: false,
+            is_closed: false,
         }
     }
 }
@@ -665,6 +669,7 @@ fn compile_route(
         label: label.into(),
         host_has_login: false,
         is_share: false,
+        is_closed: metadata.contains_key(CLOSED_ROUTE_KEY),
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),

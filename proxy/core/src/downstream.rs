@@ -22,6 +22,8 @@ pub(crate) struct Downstream {
     pub(crate) is_gateway: bool,
     /// Whether the client is a sidecar that has negotiated multiplexed HTTP/1.1.
     pub(crate) multiplexes_http1: bool,
+    /// Whether the client is a built-in proxy. Only those begin a connection with their peer metadata.
+    pub(crate) is_built_in_proxy: bool,
     pub(crate) labels: InternedPeer,
     /// The workload that the client's sidecar last sent as peer metadata, and its labels.
     pub(crate) peer_metadata: Arc<Mutex<Option<PeerMetadata>>>,
@@ -40,6 +42,7 @@ impl Downstream {
             proxied: None,
             is_gateway: false,
             multiplexes_http1: false,
+            is_built_in_proxy: false,
             labels,
             peer_metadata: Arc::default(),
             destination: None,

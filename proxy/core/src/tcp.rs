@@ -14,6 +14,7 @@ use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 use codecs::{BufferedSocket, ByteStream, Io};
 use filters::{ConnectionInfo, ResponseFlags};
 use futures_util::{FutureExt, future::OptionFuture};
+use proto::mesh::Outcome;
 use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{Discovery, EndpointConfig, EndpointId, TcpConfig, TcpTimeouts};
@@ -51,6 +52,16 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    fn outcome(&self) -> Outcome {
+        match self {
+            Self::NoRoute | Self::Loop | Self::NoCluster(_) => Outcome::NoRoute,
+            Self::Overflow => Outcome::Overloaded,
+            Self::NoHealthyUpstream => Outcome::NoEndpoint,
+            Self::Host(failure) => failure.outcome(),
+            Self::Connect(failure) => failure.outcome(),
+        }
+    }
+
     fn flags(&self) -> ResponseFlags {
         match self {
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE_FOUND,

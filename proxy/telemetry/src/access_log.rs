@@ -35,12 +35,13 @@ struct AccessLine<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     grpc_status: Option<u32>,
     response_flags: String,
+    outcome: String,
     /// The policy that denied the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     response_code_details: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     denial_reason: Option<String>,
-    /// The resource that denied the request.
+    /// The resource that caused the proxy's own reply.
     #[serde(skip_serializing_if = "Option::is_none")]
     denial_source: Option<&'a str>,
     /// The dry-run policy that would have denied the request.
@@ -81,9 +82,10 @@ impl<'a> AccessLine<'a> {
             response_code: http.status,
             grpc_status: http.grpc_status,
             response_flags: stream_info.flags.text(),
+            outcome: stream_info.outcome.name(),
             response_code_details: http.details.as_deref(),
             denial_reason: http.denial.as_ref().map(|denial| denial.reason.to_string()),
-            denial_source: http.denial.as_ref().and_then(|denial| denial.source.as_deref()),
+            denial_source: stream_info.reply_source.as_deref(),
             authorization_dry_run: http.dry_run.as_deref(),
             authorization_audit: http.audit.as_deref(),
             bytes_received: stream_info.bytes_received,

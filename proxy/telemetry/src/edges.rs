@@ -106,6 +106,7 @@ mod tests {
     use std::time::Duration;
 
     use filters::{ResponseFlags, Service, Workload};
+    use proto::mesh::Outcome;
 
     use super::*;
     use crate::{LocalWorkload, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};
@@ -134,7 +135,7 @@ mod tests {
                 grpc_status,
                 flags: ResponseFlags::default(),
                 tags: TagsId::default(),
-                is_denied: false,
+                outcome: Outcome::Answered,
                 routes: [0; 2],
             };
             let duration = Duration::from_millis(3);
@@ -168,8 +169,49 @@ mod tests {
         let mut edge = telemetry.traffic_since_last().pop().expect("an edge");
         let traffic = edge.traffic.take().expect("set");
         assert_eq!((traffic.succeeded, traffic.client_errors, traffic.durations.iter().sum::<u64>()), (1, 0, 1));
-        let expected = Responses { code: 200, flags: "-".to_owned(), count: 1, ..Responses::default() };
+        let expected = Responses {
+            code: 200,
+            flags: "-".to_owned(),
+            count: 1,
+            outcome: Outcome::Answered.into(),
+            ..Responses::default()
+        };
         assert_eq!(edge.responses, [expected]);
+    }
+
+    #[test]
+    fn a_reply_of_the_mesh_is_only_an_outcome_and_a_failed_attempt_is_also_an_error() {
+        let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
+        let direction = Direction::Outbound;
+        let source = PeerLabelsId::UNKNOWN;
+        let destination = telemetry.peer_labels(orders()).id;
+        let flags = ResponseFlags::default();
+        let tags = TagsId::default();
+        for (status, outcome) in [(429, Outcome::Limited), (503, Outcome::ConnectRefused)] {
+            let protocol = RequestProtocol::Http;
+            let key = RequestKey {
+                direction,
+                source,
+                destination,
+                protocol,
+                status,
+                grpc_status: None,
+                flags,
+                tags,
+                outcome,
+                routes: [0; 2],
+            };
+            telemetry.shard(0).request(None, key, ["", ""], &RequestStats::default());
+            telemetry.shard(0).tcp_rejected(TcpKey { direction, source, destination, flags, tags, outcome });
+        }
+        let traffic = telemetry.traffic_since_last().pop().and_then(|edge| edge.traffic).expect("an edge");
+        assert_eq!([Outcome::Limited, Outcome::ConnectRefused].map(|outcome| traffic.count(outcome)), [2, 2]);
+        assert_eq!(
+            [traffic.client_errors, traffic.server_errors, traffic.connections, traffic.failed_connections],
+            [0, 1, 1, 1]
+        );
+        assert_eq!(traffic.latencies.values().sum::<u64>(), 1);
+        assert_eq!(traffic.durations.iter().sum::<u64>(), 2, "Istio's histogram has all requests");
     }
 
     #[test]
@@ -196,7 +238,7 @@ mod tests {
             destination,
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
-            is_denied: false,
+            outcome: Outcome::Answered,
         };
         let reported = || {
             let traffic = telemetry.traffic_since_last().pop()?.traffic?;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use filters::{Direction, ResponseFlags};
 use histogram::Histogram;
+use proto::mesh::Outcome;
 
 use super::{PeerLabelsId, TagsId};
 
@@ -40,8 +41,8 @@ pub struct RequestKey {
     pub flags: ResponseFlags,
     /// The labels that a `Telemetry` resource adds.
     pub tags: TagsId,
-    /// Whether a policy has denied it.
-    pub is_denied: bool,
+    /// Only reports have it.
+    pub outcome: Outcome,
     /// The IDs of its route and of its gRPC method, which the shard sets. Only reports have them.
     pub routes: [u32; 2],
 }
@@ -81,8 +82,8 @@ pub struct TcpKey {
     pub flags: ResponseFlags,
     /// The labels that a `Telemetry` resource adds.
     pub tags: TagsId,
-    /// Whether a policy has denied it.
-    pub is_denied: bool,
+    /// Only reports have it.
+    pub outcome: Outcome,
 }
 
 /// What is measured of one request.

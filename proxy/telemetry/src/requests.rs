@@ -118,6 +118,8 @@ fn log_entry(stream_info: &StreamInfo) -> AccessLogEntry {
         upstream: stream_info.upstream.map(|address| address.to_string()).unwrap_or_default(),
         attempts: stream_info.attempts,
         details: stream_info.rejection.clone().unwrap_or_default(),
+        outcome: stream_info.outcome.into(),
+        denial_source: stream_info.reply_source.clone().unwrap_or_default(),
         ..AccessLogEntry::default()
     };
     match &stream_info.http {
@@ -135,7 +137,6 @@ fn with_http(connection: AccessLogEntry, http: &HttpInfo) -> AccessLogEntry {
         grpc_status: http.grpc_status,
         details: http.details.clone().unwrap_or_default(),
         denial_reason: http.denial.as_ref().map(|denial| denial.reason.to_string()).unwrap_or_default(),
-        denial_source: http.denial.as_ref().and_then(|denial| denial.source.clone()).unwrap_or_default(),
         route: http.route.clone(),
         request_id: http.request_id.clone(),
         trace_id: http.trace_id.clone(),

@@ -289,7 +289,7 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, XdsError> {
 fn denial(status: StatusCode, reason: DenialReason, details: String) -> LocalReply {
     LocalReply {
         flags: ResponseFlags::UNAUTHORIZED_EXTERNAL_SERVICE,
-        ..LocalReply::new(status, "").denying(reason, details)
+        ..LocalReply::denying(reason, details, status, "")
     }
 }
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use http::{StatusCode, Version};
+use http::Version;
 use message::known::CONTENT_LENGTH;
 use proto::{envoy::extensions::filters::http::buffer::v3::Buffer, google::protobuf::Any};
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    DenialReason, is_grpc,
+    is_grpc,
     protobuf::{XdsError, number, reject_unread_fields, unpack},
 };
 
@@ -32,8 +32,7 @@ impl HttpFilter for RequestBodyLimit {
         let claims_grpc = head.version == Version::HTTP_2 && is_grpc(&head.headers);
         let declared = head.headers.get_number::<u64>(CONTENT_LENGTH);
         if !claims_grpc && declared.is_some_and(|bytes| bytes > self.0) {
-            let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
-            return Decision::LocalReply(reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large"));
+            return Decision::LocalReply(LocalReply::body_too_large());
         }
         // Both the listener and the route may have a limit.
         let Self(lowest) = head.extensions.get_or_insert(*self);

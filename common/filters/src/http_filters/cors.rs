@@ -15,7 +15,7 @@ use http::{
     },
 };
 use message::{Headers, RequestHead};
-use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
+use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any, mesh::Outcome};
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
@@ -110,7 +110,7 @@ impl HttpFilter for Policy {
         Decision::LocalReply(LocalReply {
             headers,
             details: Some("cors_response".into()),
-            ..LocalReply::new(self.preflight_status, "")
+            ..LocalReply::new(Outcome::Responded, self.preflight_status, "")
         })
     }
 

@@ -10,6 +10,7 @@ use proto::{
         http::fault::v3::{FaultAbort, HttpFault, fault_abort::ErrorType},
     },
     google::protobuf::Any,
+    mesh::Outcome,
 };
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
@@ -59,7 +60,7 @@ fn abort(mut wire: FaultAbort) -> Result<(Fraction, LocalReply), XdsError> {
         LocalReply {
             grpc_status,
             flags: ResponseFlags::FAULT_INJECTED,
-            ..LocalReply::new(status, "fault filter abort")
+            ..LocalReply::new(Outcome::Aborted, status, "fault filter abort")
         },
     ))
 }

@@ -127,7 +127,7 @@ impl JwtError {
     fn local_reply(self) -> LocalReply {
         let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
         let details = format!("jwt_authn_access_denied{{{}}}", self.text().replace(' ', "_"));
-        LocalReply::new(status, self.text()).denying(DenialReason::InvalidJwt(self.text()), details)
+        LocalReply::denying(DenialReason::InvalidJwt(self.text()), details, status, self.text())
     }
 }
 

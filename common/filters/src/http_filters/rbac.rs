@@ -86,8 +86,6 @@ impl RbacDenial {
             (Some(_), Some(provider)) => DenialReason::ProviderUnusable(provider.to_owned()),
         };
         let source = self.policy.as_deref().and_then(|rule| source_of_rule("AuthorizationPolicy", rule));
-        LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")
-            .denying(reason, self.to_string())
-            .with_source(source)
+        LocalReply::denying(reason, self.to_string(), StatusCode::FORBIDDEN, "RBAC: access denied").with_source(source)
     }
 }

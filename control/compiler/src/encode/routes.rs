@@ -20,7 +20,9 @@ use proto::envoy::config::{
     core::v3::Metadata,
     route::v3::{Route, RouteAction, RouteMatch, route::Action as WireAction, route_match::PathSpecifier},
 };
-use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
+use types::names::{
+    CLOSED_ROUTE_KEY, DEFAULT_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY,
+};
 
 use super::wire::{any, fields, metadata, string_value};
 use crate::confine::Confined;
@@ -57,6 +59,8 @@ enum Outcome<'a> {
     Forward(&'a Destination),
     Redirect(&'a Redirect),
     Respond(u32, Option<&'a [u8]>),
+    /// A route or a backend that cannot work responds with this status.
+    Closed(u32),
     /// Status 503 with this body, before any policy.
     Unavailable(&'static str),
 }
@@ -98,7 +102,7 @@ fn shares(route: &HttpRoute) -> Vec<Share<'_>> {
         Action::Forward(backends) if backends.iter().any(|backend| backend.weight > 0) => {
             return split(backends, &route.policies);
         }
-        Action::Forward(_) => Outcome::Respond(503, None),
+        Action::Forward(_) => Outcome::Closed(503),
         Action::Redirect(redirect) => Outcome::Redirect(redirect),
         Action::Respond { status, body } => Outcome::Respond(*status, body.as_deref()),
         Action::Closed(closed) => Outcome::of_closed(closed),
@@ -147,7 +151,7 @@ impl Outcome<'_> {
     /// The body does not have the reason, because any client may read it.
     fn of_closed(closed: &Closed) -> Self {
         match closed.cause {
-            Cause::InvalidReference(status) => Self::Respond(status, None),
+            Cause::InvalidReference(status) => Self::Closed(status),
             Cause::Unenforceable => Self::Unavailable(
                 "this route is closed, because the gateway cannot enforce one of its settings: see 'meshstore mesh analyze'",
             ),
@@ -169,12 +173,15 @@ impl Share<'_> {
             Outcome::Forward(destination) => forward(actions::single_cluster(destination)),
             Outcome::Redirect(redirect) => actions::redirect(redirect, ends_with_slash),
             Outcome::Respond(status, body) => actions::respond(*status, *body),
+            Outcome::Closed(status) => actions::respond(*status, None),
             Outcome::Unavailable(body) => actions::respond(503, Some(body.as_bytes())),
         };
+        let is_closed = is_unavailable || matches!(self.outcome, Outcome::Closed(_));
         Route {
             r#match: Some(RouteMatch { runtime_fraction: self.fraction.map(policies::runtime_fraction), ..matched }),
             action: Some(action),
-            metadata: source_metadata(route).map(|own| Metadata { typed_filter_metadata: policies.metadata, ..own }),
+            metadata: source_metadata(route, is_closed)
+                .map(|own| Metadata { typed_filter_metadata: policies.metadata, ..own }),
             typed_per_filter_config: policies.filter_config,
             request_headers_to_add: policies.request.add,
             request_headers_to_remove: policies.request.remove,
@@ -186,8 +193,8 @@ impl Share<'_> {
 }
 
 /// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the
-/// revoked hosts and the identity headers.
-fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
+/// revoked hosts and the identity headers, and marks a closed route.
+fn source_metadata(route: &HttpRoute, is_closed: bool) -> Option<Metadata> {
     let ResourceName { api_version, kind, namespace, name } = route.source.resource.as_deref()?;
     let path = match *kind {
         "VirtualService" => format!("/apis/networking.istio.io/v1alpha3/namespaces/{namespace}/virtual-service/{name}"),
@@ -200,6 +207,7 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
     let revoked: Vec<_> = revoked.filter(|host| !is_open(host)).collect();
     let mut own = Vec::from_iter(route.index.map(|index| (ROUTE_INDEX_KEY, string_value(&index.to_string()))));
     own.extend((!revoked.is_empty()).then(|| (REVOKED_BACKENDS_KEY, string_value(&revoked.join(",")))));
+    own.extend(is_closed.then(|| (CLOSED_ROUTE_KEY, string_value("true"))));
     let reserved = route.policies.iter().filter_map(|policy| match &*policy.kind {
         PolicyKind::IdentityHeaders(names) => Some(names.join(",")),
         _ => None,

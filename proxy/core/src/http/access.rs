@@ -28,6 +28,7 @@ use filters::{
 use http::{Method, StatusCode};
 use lua::Script;
 use message::RequestHead;
+use proto::mesh::Outcome;
 use types::{names::ClusterName, rate::Charge};
 use xds::Route;
 
@@ -169,7 +170,11 @@ impl RequestAuthorization {
             return Err(Failure::Filter(Box::new(LocalReply {
                 flags: ResponseFlags::NO_ROUTE_FOUND,
                 details: Some("route_revoked".into()),
-                ..LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, "no route allows this request any more")
+                ..LocalReply::new(
+                    Outcome::NoRoute,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "no route allows this request any more",
+                )
             })));
         }
         self.grant.forwarded = forwarded;
@@ -262,7 +267,10 @@ impl AuthorizedRequest {
             && connection.config.filters.of_route(of_route).any(|filter| filter.is_rechecked() && filter.reads_path())
         {
             let details = Some("path_not_normalized_before_the_policy".into());
-            let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
+            let denial = LocalReply {
+                details,
+                ..LocalReply::new(Outcome::Denied, StatusCode::FORBIDDEN, "RBAC: access denied")
+            };
             return Err(Failure::Filter(Box::new(denial)));
         }
         let mut head = self.head.clone();

@@ -9,6 +9,7 @@ use http_body::Body;
 use lua::{Metadata, Script};
 use message::RequestHead;
 use parking_lot::Mutex;
+use proto::mesh::Outcome;
 use xds::{Action, ClusterEntry, Forward, Route};
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
     connection::HttpConnection,
     failure::Failure,
     record::RequestRecord,
-    reply::{Outcome, Response},
+    reply::{Response, ResponseResult},
 };
 use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
@@ -37,7 +38,7 @@ pub(super) enum Flow<'a> {
     /// The next step follows.
     Continue,
     /// The client gets a local reply, and no further step sees the request.
-    Respond(Outcome),
+    Respond(ResponseResult),
     /// The step has to wait. Few requests do, so only those pay for a future. An error is a local reply.
     Wait(Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>),
 }
@@ -174,7 +175,7 @@ impl Exchange {
     }
 
     /// Returns the local reply, if one of the steps has responded.
-    pub(super) async fn pass_steps(&mut self, steps: &[Step]) -> Option<Outcome> {
+    pub(super) async fn pass_steps(&mut self, steps: &[Step]) -> Option<ResponseResult> {
         for step in steps {
             match step(self) {
                 Flow::Continue => {}
@@ -212,6 +213,10 @@ impl Exchange {
         let failure = late_reply.as_ref().unwrap_or(failure);
         tracing::debug!(?failure, "request not forwarded");
         self.record.failed(failure);
+        let is_of_route = matches!(failure, Failure::NoCluster(_)) || failure.outcome() == Outcome::Aborted;
+        if let Some(routed) = self.routed.as_ref().filter(|_| is_of_route) {
+            self.record.replied_by(&routed.route);
+        }
         failure.reply(self.record.grpc)
     }
 

@@ -1,11 +1,8 @@
 //! Calls external authorization services (Envoy's `ext_authz`) through their clusters, unless a response is cached.
 
 use bytes::Bytes;
-use filters::{
-    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, DenialReason, FilterRequest,
-    LocalReply,
-};
-use http::{Request, StatusCode};
+use filters::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, FilterRequest, LocalReply};
+use http::Request;
 use message::known::KnownHeaders;
 use tokio::time::Instant;
 
@@ -33,10 +30,7 @@ pub(super) async fn body_for(
 
 /// The denial of a body that is too long for a filter to read. `source` is the filter's resource.
 pub(super) fn body_too_large(source: Option<String>) -> Failure {
-    let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
-    Failure::Filter(Box::new(
-        reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large").with_source(source),
-    ))
+    Failure::Filter(Box::new(LocalReply::body_too_large().with_source(source)))
 }
 
 /// Calls an authorization service for a request.

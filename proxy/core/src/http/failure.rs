@@ -9,6 +9,7 @@ use message::{
     Headers, ResponseHead,
     known::{CONTENT_TYPE, GRPC_STATUS, KnownHeaders, WORKLOAD_CLOSED},
 };
+use proto::mesh::Outcome;
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
 
 use crate::{
@@ -95,7 +96,8 @@ impl From<SendFailure> for Failure {
 impl Failure {
     /// A script has failed. The client learns nothing about its fault.
     pub(super) fn of_script() -> Self {
-        let reply = LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error");
+        let reply =
+            LocalReply::new(Outcome::ProviderFailed, StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error");
         Self::Filter(Box::new(LocalReply { details: Some("lua_error".into()), ..reply }))
     }
 
@@ -106,6 +108,27 @@ impl Failure {
             BodyError::Timeout => Some(Self::Timeout),
             BodyError::Filtered => Some(Self::of_script()),
             _ => Some(Self::BrokenResponse),
+        }
+    }
+
+    /// Whether the proxy has decided to reply, or at which stage its attempt has failed.
+    pub(super) fn outcome(&self) -> Outcome {
+        match self {
+            Self::Filter(local_reply) => local_reply.outcome,
+            Self::Body(ClientBodyError::TooLarge) => Outcome::Limited,
+            Self::Malformed(_)
+            | Self::UpgradeRejected
+            | Self::Body(ClientBodyError::Malformed | ClientBodyError::Stalled) => Outcome::BadRequest,
+            Self::NoRoute | Self::Loop | Self::NoCluster(_) => Outcome::NoRoute,
+            Self::Overflow | Self::Overloaded | Self::BodyNotStored => Outcome::Overloaded,
+            Self::NoHealthyUpstream | Self::NoInstance => Outcome::NoEndpoint,
+            Self::Host(failure) => failure.outcome(),
+            Self::Connect(failure) => failure.outcome(),
+            Self::Unsent | Self::RefusedStream | Self::Reset | Self::BrokenResponse | Self::BadResponse => {
+                Outcome::Reset
+            }
+            Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => Outcome::ResponseTimeout,
+            Self::ClientLeft => Outcome::ClientLeft,
         }
     }
 

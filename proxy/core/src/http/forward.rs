@@ -21,6 +21,7 @@ use message::{
     RequestHead,
     known::{UPGRADE, WORKLOAD_CLOSED, X_ENVOY_ATTEMPT_COUNT},
 };
+use proto::mesh::Outcome;
 use telemetry::UploadProgress;
 use tokio::task::unconstrained;
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
@@ -30,7 +31,7 @@ use super::{
     failure::Failure,
     hop_by_hop::strip_hop_by_hop,
     record::Attempts,
-    reply::{Outcome, Response},
+    reply::{Response, ResponseResult},
     response_body::ResponseBody,
 };
 use crate::{
@@ -109,7 +110,7 @@ impl<'a> UpstreamRequest<'a> {
     }
 
     /// Waits for the head of the response. Dropping the future cancels the request upstream.
-    pub(super) async fn send(&mut self) -> Outcome {
+    pub(super) async fn send(&mut self) -> ResponseResult {
         let timeout = self.options.timeout;
         let deadline = timeout.map(|limit| tokio::time::Instant::now() + limit);
         let outcome = within(timeout, pin!(self.send_with_retries())).await;
@@ -120,7 +121,7 @@ impl<'a> UpstreamRequest<'a> {
         Ok(response)
     }
 
-    async fn send_with_retries(&mut self) -> Outcome {
+    async fn send_with_retries(&mut self) -> ResponseResult {
         let Cluster { config, breakers, .. } = self.cluster;
         let policy = self.options.retry.filter(|_| self.options.may_retry);
         let is_multiplexed = self.options.downstream.multiplexing == Multiplexing::Begins;
@@ -185,7 +186,7 @@ impl<'a> UpstreamRequest<'a> {
         }
     }
 
-    fn should_retry(&self, policy: &RetryPolicy, outcome: &Outcome) -> bool {
+    fn should_retry(&self, policy: &RetryPolicy, outcome: &ResponseResult) -> bool {
         let on = policy.on;
         let any_error = on.any_5xx || on.gateway_error;
         let on_connect_failure = any_error || on.reset || on.reset_before_request || on.connect_failure;
@@ -204,7 +205,7 @@ impl<'a> UpstreamRequest<'a> {
         }
     }
 
-    async fn attempt(&mut self, permit: Permit) -> Outcome {
+    async fn attempt(&mut self, permit: Permit) -> ResponseResult {
         let began = Instant::now();
         let mut endpoint = self.pick_endpoint(began)?;
         if endpoint.is_none() {
@@ -271,9 +272,10 @@ impl<'a> UpstreamRequest<'a> {
         }
     }
 
-    fn accept_response(&mut self, response: UpstreamResponse, began: Instant) -> Outcome {
+    fn accept_response(&mut self, response: UpstreamResponse, began: Instant) -> ResponseResult {
         let UpstreamResponse { head, body, pooled, labels, address } = response;
-        let mut response = Box::new(Response { head, body: ResponseBody::upstream(body, pooled), is_local: false });
+        let body = ResponseBody::upstream(body, pooled);
+        let mut response = Box::new(Response { head, body, is_local: false, outcome: Outcome::Answered });
         let status = response.head.status;
         let headers = &mut response.head.headers;
         self.attempts.labels = Some(labels);
@@ -284,13 +286,16 @@ impl<'a> UpstreamRequest<'a> {
         }
         // Only a sidecar that mutual TLS has authenticated is believed: any other server might echo what a client has
         // sent. The header is always removed, so that a workload's own copy never reaches the next proxy.
-        let is_closed = headers.get(WORKLOAD_CLOSED) == Some(WORKLOAD_CLOSED_VALUE.as_bytes());
-        headers.remove(WORKLOAD_CLOSED);
-        let closed = self.endpoint.take().filter(|endpoint| is_closed && endpoint.connector.settings.is_proxy);
-        self.is_workload_closed = closed.is_some();
-        if let Some(endpoint) = closed {
-            endpoint.health.mark_unreachable(REFUSED_BACKOFF);
+        let sidecar = self.endpoint.take().filter(|endpoint| endpoint.connector.settings.is_proxy);
+        self.is_workload_closed = false;
+        if let Some((endpoint, signal)) = sidecar.zip(headers.get(WORKLOAD_CLOSED)) {
+            response.outcome = signalled_outcome(signal);
+            self.is_workload_closed = signal == WORKLOAD_CLOSED_VALUE.as_bytes();
+            if self.is_workload_closed {
+                endpoint.health.mark_unreachable(REFUSED_BACKOFF);
+            }
         }
+        headers.remove(WORKLOAD_CLOSED);
         let protocol = headers.get(UPGRADE).map(<[u8]>::to_vec);
         strip_hop_by_hop(headers);
         match (status, protocol) {
@@ -316,11 +321,20 @@ impl<'a> UpstreamRequest<'a> {
     }
 }
 
+/// The outcome that a sidecar has sent as the value of [`WORKLOAD_CLOSED`]. An unknown value is ignored.
+fn signalled_outcome(signal: &[u8]) -> Outcome {
+    if signal == WORKLOAD_CLOSED_VALUE.as_bytes() {
+        return Outcome::ConnectRefused;
+    }
+    let outcome = str::from_utf8(signal).ok().and_then(|key| Outcome::from_key(key.parse().ok()?));
+    outcome.filter(|outcome| outcome.is_reply() || outcome.is_failed_attempt()).unwrap_or(Outcome::Answered)
+}
+
 /// Runs an attempt with the route's idle timeout, which then continues in the response's body. `None` if it expires.
 fn unless_idle(
     options: &ForwardOptions<'_>,
-    mut attempt: Pin<&mut impl Future<Output = Outcome>>,
-) -> impl Future<Output = Option<Outcome>> {
+    mut attempt: Pin<&mut impl Future<Output = ResponseResult>>,
+) -> impl Future<Output = Option<ResponseResult>> {
     let mut timer = options.idle_timeout.map(|limit| Box::new(IdleTimer::new(limit)));
     poll_fn(move |cx| {
         let Poll::Ready(mut outcome) = attempt.as_mut().poll(cx) else {
@@ -342,7 +356,7 @@ pub(super) async fn send_once(
     worker: usize,
     (mut head, body): (RequestHead, RequestBody),
     timeout: Option<Duration>,
-) -> Outcome {
+) -> ResponseResult {
     let body_bytes = if let RequestBody::Full(bytes) = &body { bytes.len() } else { 0 };
     let mut reserved = overload::reserve_copy(overload::head_bytes(&head) + body_bytes);
     let options = ForwardOptions { timeout, ..ForwardOptions::default() };
@@ -368,4 +382,24 @@ pub(super) fn within<F: Future>(
         (Poll::Pending, Some(timer)) => timer.as_mut().poll(cx).map(|()| None),
         (polled, _) => polled.map(Some),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_signals_of_a_sidecar_are_outcomes() {
+        for (signal, expected) in [
+            (&b"1"[..], Outcome::ConnectRefused),
+            (b"10", Outcome::Denied),
+            (b"36", Outcome::ResponseTimeout),
+            (b"0", Outcome::Answered),
+            (b"29", Outcome::Answered),
+            (b"4294967306", Outcome::Answered),
+            (b"\xff", Outcome::Answered),
+        ] {
+            assert_eq!(signalled_outcome(signal), expected, "{signal:?}");
+        }
+    }
 }

@@ -39,11 +39,11 @@ pub(super) async fn charge(
             Denial::Exceeded(limit) => (DenialReason::RateLimited, limit),
             Denial::Unavailable(limit) => (DenialReason::RateLimitUnavailable, limit),
         };
-        let reply = LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body);
+        let status = StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS);
         LocalReply {
             grpc_status: (is_grpc && is_exceeded).then_some(tonic::Code::ResourceExhausted as u32),
             flags: if is_exceeded { ResponseFlags::RATE_LIMITED } else { ResponseFlags::RATE_LIMIT_SERVICE_ERROR },
-            ..reply.denying(reason, denial.details()).with_source(source_of_limit(limit))
+            ..LocalReply::denying(reason, denial.details(), status, body).with_source(source_of_limit(limit))
         }
     });
     head.extensions.insert(decision);

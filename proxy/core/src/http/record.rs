@@ -14,6 +14,7 @@ use message::{
     Headers, RequestHead,
     known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, GRPC_TIMEOUT, HOST, USER_AGENT, X_REQUEST_ID},
 };
+use proto::mesh::Outcome;
 use telemetry::{
     ActiveRequest, Call, ClientSpans, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats,
     StreamKey, TagsId, Telemetry, Trace, UploadProgress, trace_of,
@@ -50,6 +51,8 @@ pub(super) struct RequestRecord {
     /// Counts the bytes of the request's body. `None` without a body.
     pub(super) body_stats: Option<Arc<BodyStats>>,
     pub(super) attempts: Attempts,
+    /// Who has answered. A request that is dropped before it has a response has lost its client.
+    pub(super) outcome: Outcome,
     status: u16,
     grpc_status: Option<u32>,
     flags: ResponseFlags,
@@ -112,6 +115,8 @@ struct RequestSummary {
     route: Option<Arc<str>>,
     response_code_details: Option<String>,
     denial: Option<Box<Denial>>,
+    /// The route that has caused a local reply.
+    replying_route: Option<Arc<Route>>,
 }
 
 impl RequestRecord {
@@ -128,6 +133,7 @@ impl RequestRecord {
             grpc: is_grpc(&head.headers),
             body_stats,
             attempts: Attempts::default(),
+            outcome: Outcome::ClientLeft,
             status: 0,
             grpc_status: None,
             flags: ResponseFlags::default(),
@@ -248,22 +254,29 @@ impl RequestRecord {
         }
     }
 
-    /// Records the route and the cluster. From now on, the request counts as in flight.
+    /// Records the route and the cluster.
     pub(super) fn routed(&mut self, route: &Route, cluster: &str, destination: PeerLabelsId) {
         self.destination = destination;
         self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
-        if self.attempts.in_flight.is_none() {
-            let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
-            let active = ActiveRequest::new(self.stream_key(), self.started, upload);
-            let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
-            self.attempts.in_flight = Some(in_flight);
-        }
         if let Some(details) = &mut self.details {
             cluster.clone_into(&mut details.cluster);
         }
         if let Some(http) = self.http() {
             (*route.name).clone_into(&mut http.route);
         }
+    }
+
+    /// Records that the local reply is the work of this route.
+    pub(super) fn replied_by(&mut self, route: &Arc<Route>) {
+        self.summary.replying_route = Some(Arc::clone(route));
+    }
+
+    /// Counts the request as in flight. While it waits for a filter, such as an authorizer, its backend does not hang.
+    pub(super) fn forwarding(&mut self) {
+        let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
+        let active = ActiveRequest::new(self.stream_key(), self.started, upload);
+        let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
+        self.attempts.in_flight = Some(in_flight);
     }
 
     fn stream_key(&self) -> StreamKey {
@@ -318,6 +331,7 @@ impl RequestRecord {
 
     /// Records why the request gets a local reply, or is aborted.
     pub(super) fn failed(&mut self, failure: &Failure) {
+        self.outcome = failure.outcome();
         self.flags.add(failure.flags());
         self.summary.response_code_details = failure.details().map(str::to_owned);
         self.summary.denial = failure.denial();
@@ -407,7 +421,7 @@ impl RequestRecord {
     }
 
     pub(super) fn timed_out(&mut self) {
-        self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
+        self.broke_off(&Failure::Timeout);
         self.complete = true;
     }
 
@@ -415,9 +429,17 @@ impl RequestRecord {
     pub(super) fn terminated(&mut self, error: &BodyError) {
         match error {
             BodyError::Filtered => self.failed(&Failure::of_script()),
-            _ => self.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION),
+            _ => self.broke_off(&Failure::BrokenResponse),
         }
         self.complete = true;
+    }
+
+    /// Records a failure after the response's head. If the body is that of an error page, the first outcome stays.
+    fn broke_off(&mut self, failure: &Failure) {
+        self.flags.add(failure.flags());
+        if self.outcome == Outcome::Answered {
+            self.outcome = failure.outcome();
+        }
     }
 
     pub(super) fn complete(&mut self) {
@@ -442,7 +464,7 @@ impl Drop for RequestRecord {
             self.flags.add(ResponseFlags::DOWNSTREAM_CONNECTION_TERMINATION);
             let awaits_client = self.body_stats.as_ref().is_some_and(|body| body.awaits_client());
             if !awaits_client && self.stalled.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT_MIN) {
-                self.flags.add(ResponseFlags::UPSTREAM_REQUEST_TIMEOUT);
+                self.broke_off(&Failure::Timeout);
             }
         }
         let request_stats = self.request_stats();
@@ -458,7 +480,7 @@ impl Drop for RequestRecord {
             grpc_status: self.grpc_status,
             flags: self.flags,
             tags: self.tags(details.as_ref()),
-            is_denied: self.summary.response_code_details.as_deref().is_some_and(proto::is_denial),
+            outcome: self.outcome,
             routes: [0; 2],
         };
         let route = self.summary.route.as_deref().unwrap_or_default();
@@ -522,7 +544,10 @@ impl RequestRecord {
             denial: self.summary.denial.clone(),
             ..http
         };
+        let of_route = || Some(self.summary.replying_route.as_ref()?.source.as_deref()?.to_owned());
         StreamInfo {
+            outcome: self.outcome,
+            reply_source: self.summary.denial.as_ref().map_or_else(of_route, |denial| denial.source.clone()),
             source,
             destination,
             duration: request_stats.duration,

@@ -20,6 +20,7 @@ use futures_util::{
     future::{BoxFuture, OptionFuture},
 };
 use net::{Revocable, Slot, expiry};
+use proto::mesh::Outcome;
 use telemetry::peer_metadata;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -37,6 +38,7 @@ use super::{
     bypass::{Bypass, Reason},
     detect::{detect, transport_protocol},
     proxy_protocol,
+    rejections::Rejection,
 };
 use crate::{
     capture::{ApplicationState, redirected_from},
@@ -264,6 +266,7 @@ impl AcceptLoop {
             ..self.downstream((address, local), &io, identity.as_ref(), server_name)
         };
         downstream.label_connection(metadata.as_deref(), &self.shared.telemetry);
+        downstream.is_built_in_proxy = metadata.is_some();
         downstream.multiplexes_http1 = io.http_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let http_drain = self.stop_accepting.child_token();
@@ -478,7 +481,8 @@ impl AcceptLoop {
     ) -> CloseReason {
         let rejection = CloseReason::PlainText(addresses.0.ip());
         let client = self.downstream(addresses, &Io::Plain(stream), None, None);
-        self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
+        let denial = Rejection { outcome: Outcome::Denied, details: rejection.to_string(), source: None };
+        self.rejections.report(&self.shared, self.worker, config, &client, denial);
         rejection
     }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use filters::{ResponseFlags, StreamInfo};
+use proto::mesh::Outcome;
 use telemetry::{
     ByteCounters, Call, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey,
 };
@@ -48,7 +49,7 @@ impl<'a> ConnectionReporter<'a> {
             destination,
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
-            is_denied: false,
+            outcome: Outcome::Answered,
         };
         let started = (SystemTime::now(), Instant::now());
         Self {
@@ -74,7 +75,7 @@ impl<'a> ConnectionReporter<'a> {
             Ok(upstream) => self.key.destination = upstream.labels,
             Err(error) => {
                 self.key.destination = attempt.cluster.as_ref().map(|cluster| cluster.labels.id).unwrap_or_default();
-                self.key.flags = error.flags();
+                self.failed(error);
                 let Downstream { info, destination, .. } = self.downstream;
                 let peer = info.peer_address;
                 tracing::debug!(cluster = self.cluster, %peer, ?destination, %error, "connection not forwarded");
@@ -99,9 +100,14 @@ impl<'a> ConnectionReporter<'a> {
                 self.upstream = Some(endpoint.address);
                 self.key.destination = endpoint.labels(None).id;
             }
-            Err(failure) => self.key.flags = failure.flags(),
+            Err(failure) => self.failed(failure),
         }
         self.count_open();
+    }
+
+    fn failed(&mut self, failure: &Failure) {
+        self.key.flags = failure.flags();
+        self.key.outcome = failure.outcome();
     }
 
     fn count_open(&mut self) {
@@ -115,7 +121,7 @@ impl<'a> ConnectionReporter<'a> {
     /// Also counts the request that a refused connection would have carried. SLOs count only requests, and must not
     /// miss an outage.
     pub(super) fn count_failed_request(&self) {
-        let TcpKey { direction, source, destination, flags, tags, is_denied } = self.key;
+        let TcpKey { direction, source, destination, flags, tags, outcome } = self.key;
         let key = RequestKey {
             direction,
             source,
@@ -125,14 +131,14 @@ impl<'a> ConnectionReporter<'a> {
             grpc_status: None,
             flags,
             tags,
-            is_denied,
+            outcome,
             routes: [0; 2],
         };
         self.shared.telemetry.shard(self.worker).request(None, key, [""; 2], &RequestStats::default());
     }
 
     fn stream_info(&self) -> StreamInfo {
-        let TcpKey { direction, source, destination, flags, .. } = self.key;
+        let TcpKey { direction, source, destination, flags, outcome, .. } = self.key;
         let (source, destination) = self.shared.telemetry.source_and_destination(direction, source, destination);
         let (bytes_received, bytes_sent) = self.counters.bytes();
         StreamInfo {
@@ -141,6 +147,7 @@ impl<'a> ConnectionReporter<'a> {
             source,
             destination,
             flags,
+            outcome,
             bytes_received,
             bytes_sent,
             cluster: self.cluster.to_owned(),
@@ -157,6 +164,7 @@ impl Drop for ConnectionReporter<'_> {
         telemetry.calls[self.worker].end(&mut self.call, None);
         if self.is_reset {
             self.key.flags.add(ResponseFlags::UPSTREAM_CONNECTION_TERMINATION);
+            self.key.outcome = Outcome::Reset;
         }
         if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open, self.is_reset)) {
             telemetry.record(&self.stream_info());

@@ -19,6 +19,7 @@ use agent::Config;
 use dns::{DnsResponse, Resolver, is_on_loopback};
 use filters::{Service, Workload};
 use parking_lot::Mutex;
+use proto::mesh::Outcome;
 use quick_cache::sync::Cache;
 use types::names::TLS_MODE_KEY;
 use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Transport};
@@ -51,6 +52,17 @@ pub(crate) enum HostFailure {
     Loopback(String),
     #[error("the control plane does not respond, and the proxy has no configuration for {0:?}: is a server up?")]
     NotLoaded(String),
+}
+
+impl HostFailure {
+    /// The outcome of the request or connection.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self {
+            Self::Unknown(_) | Self::Lookup(..) => Outcome::DnsFailed,
+            Self::Loop(_) | Self::NotLoaded(_) => Outcome::NoRoute,
+            Self::Loopback(_) => Outcome::Denied,
+        }
+    }
 }
 
 /// The DNS cache of the dynamic forward proxy, with a cluster for each host.

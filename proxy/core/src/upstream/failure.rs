@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use codecs::http1::Malformed;
+use proto::mesh::Outcome;
 
 use crate::body::BodyError;
 
@@ -24,6 +25,23 @@ pub(crate) enum ConnectFailure {
     Http(h2::Error),
     #[error("the HTTP proxy opened no tunnel: {0}")]
     Tunnel(String),
+}
+
+impl ConnectFailure {
+    /// The stage at which the attempt has failed.
+    pub(crate) fn outcome(&self) -> Outcome {
+        use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+        match self {
+            Self::Timeout => Outcome::ConnectTimeout,
+            Self::Io(error) if matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable) => {
+                Outcome::ConnectTimeout
+            }
+            Self::Io(error) if error.kind() == ConnectionRefused => Outcome::ConnectRefused,
+            Self::WorkloadClosed(_) | Self::Tunnel(_) => Outcome::ConnectRefused,
+            Self::Tls(_) | Self::Peer(_) => Outcome::TlsFailed,
+            Self::Io(_) | Self::Http(_) => Outcome::Reset,
+        }
+    }
 }
 
 /// Why there is no response.

@@ -115,6 +115,21 @@ async fn strict_rejects_plaintext_and_permissive_accepts_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_outcome_of_a_sidecar_reaches_no_application() {
+    for h2 in [false, true] {
+        let pair = pair(Mode::Permissive, &[SERVER], h2).await;
+        pair.mesh.state.put_for("server", "in", &table("in", Vec::new()));
+        for port in [pair.outbound, pair.inbound] {
+            let has_no_route = async || get(local(port), "/", &[]).await.is_ok_and(|reply| reply.status == 404);
+            eventually("the sidecar replies itself", has_no_route).await;
+            let reply = get(local(port), "/", &[]).await.unwrap();
+            assert!(!reply.headers.contains_key("x-meshstore-workload-closed"), "{reply:?}");
+        }
+        pair.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_with_another_identity_gets_no_request() {
     let pair = pair(Mode::Strict, &["spiffe://cluster.local/ns/default/sa/other"], false).await;
     let response = get(local(pair.outbound), "/", &[]).await.unwrap();

@@ -49,6 +49,7 @@ mod tests {
 
     use agent::Config;
     use filters::{Direction, PeerLabels, ResponseFlags, Workload};
+    use proto::mesh::Outcome;
     use types::prometheus::Exposition;
 
     use super::*;
@@ -76,7 +77,7 @@ mod tests {
             grpc_status: None,
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
-            is_denied: false,
+            outcome: Outcome::Answered,
             routes: [0; 2],
         };
         telemetry.shard(0).request(None, key, ["", ""], &RequestStats::default());
@@ -137,7 +138,7 @@ mod tests {
             destination: peer(&telemetry, "db").id,
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
-            is_denied: false,
+            outcome: Outcome::Answered,
         };
         let open = telemetry.shard(0).tcp_opened(key, Arc::default());
         (0..3).for_each(|_| report_and_expire(&telemetry));

@@ -217,6 +217,7 @@ mod tests {
     use std::time::Duration;
 
     use filters::{Direction, ResponseFlags};
+    use proto::mesh::Outcome;
 
     use super::*;
     use crate::{LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId};
@@ -233,7 +234,7 @@ mod tests {
             grpc_status: Some(0),
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
-            is_denied: false,
+            outcome: Outcome::Answered,
             routes: [0; 2],
         };
         let request_stats =

@@ -10,9 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use filters::{Direction, ResponseFlags};
+use filters::ResponseFlags;
 use foldhash::HashMap;
-use proto::mesh::{Responses, Traffic};
+use proto::mesh::{Outcome, Responses, Traffic};
 use slab::Slab;
 
 use super::{
@@ -247,11 +247,11 @@ impl Shard {
         connection.count_bytes(&mut entry.counts);
         entry.counts.closed += 1;
         entry.counts.reset += u64::from(is_reset);
-        (is_reset || connection.key.flags != ResponseFlags::default()) && entry.records_failure()
+        (is_reset || connection.key.outcome != Outcome::Answered) && entry.records_failure()
     }
 
     /// Counts a connection that was closed immediately. Returns whether the flight recorder should get it.
-    pub fn tcp_denied(&mut self, key: TcpKey) -> bool {
+    pub fn tcp_rejected(&mut self, key: TcpKey) -> bool {
         let entry = tcp(&mut self.connections, key);
         entry.counts.opened += 1;
         entry.counts.closed += 1;
@@ -344,15 +344,18 @@ impl Shard {
             let sent = entry.counts.sent.since(&before.sent);
             let count = duration.count();
             let mut traffic = Traffic {
-                latencies: mem::take(&mut entry.latencies),
                 duration_micros: duration.total_micros(),
                 request_bytes: received.total(),
                 response_bytes: sent.total(),
-                denied_requests: if key.is_denied && key.direction == Direction::Inbound { count } else { 0 },
                 ..Traffic::default()
             };
             let flags = key.flags.text();
-            *traffic.class_mut(key.status.into(), key.grpc_status, &flags) = count;
+            let latencies = mem::take(&mut entry.latencies);
+            traffic.add_outcome(key.outcome, count);
+            if !key.outcome.is_reply() {
+                *traffic.class_mut(key.status.into(), key.grpc_status, &flags) = count;
+                traffic.latencies = latencies;
+            }
             let edge = EdgeKey::new(key.direction, key.source, key.destination);
             for (id, table) in key.routes.into_iter().zip(&self.routes).filter(|(id, _)| *id != 0) {
                 edges.traffic(EdgeKey { route: Some(table.get(id)), ..edge.clone() }).add(&traffic);
@@ -362,7 +365,8 @@ impl Shard {
             sent.add_to(&mut traffic.response_sizes);
             let grpc = key.protocol == RequestProtocol::Grpc;
             let grpc_status = key.grpc_status.unwrap_or_default();
-            edges.add(edge, &traffic, Responses { code: key.status.into(), grpc, grpc_status, flags, count });
+            let outcome = key.outcome.into();
+            edges.add(edge, &traffic, Responses { code: key.status.into(), grpc, grpc_status, flags, count, outcome });
         }
     }
 
@@ -376,17 +380,18 @@ impl Shard {
             }
             let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
             let opened = now.opened - before.opened;
+            traffic.add_outcome(key.outcome, opened);
+            if key.outcome.is_reply() {
+                continue;
+            }
             traffic.connections += opened;
             traffic.closed_connections += now.closed - before.closed;
             traffic.open_connections += now.opened - now.closed;
             traffic.tcp_received_bytes += now.received - before.received;
             traffic.tcp_sent_bytes += now.sent - before.sent;
-            traffic.failed_connections += now.reset - before.reset;
-            if key.is_denied {
-                traffic.denied_connections += opened;
-            } else if key.flags != ResponseFlags::default() {
-                traffic.failed_connections += opened;
-            }
+            let reset = now.reset - before.reset;
+            traffic.add_outcome(Outcome::Reset, reset);
+            traffic.failed_connections += if key.outcome.is_failed_attempt() { opened } else { reset };
         }
     }
 }

@@ -152,6 +152,7 @@ impl SpanBuilder<'_> {
         all.add("direction", direction(stream_info).to_owned());
         all.add("guid:x-request-id", http.request_id.clone());
         all.add("response_flags", stream_info.flags.text());
+        all.add("meshstore.outcome", stream_info.outcome.name());
         all.add("upstream_cluster", stream_info.cluster.clone());
         all.add("istio.canonical_service", own.canonical_service().to_owned());
         all.add("istio.canonical_revision", own.canonical_revision().to_owned());

@@ -54,8 +54,7 @@ impl BasicAuth {
     fn challenge(&self) -> LocalReply {
         LocalReply {
             headers: [(WWW_AUTHENTICATE, self.www_authenticate.clone())].into_iter().collect(),
-            ..LocalReply::new(StatusCode::UNAUTHORIZED, "Unauthorized")
-                .denying(DenialReason::Password, "basic_auth_denied")
+            ..LocalReply::denying(DenialReason::Password, "basic_auth_denied", StatusCode::UNAUTHORIZED, "Unauthorized")
         }
     }
 }

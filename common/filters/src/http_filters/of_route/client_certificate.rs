@@ -31,7 +31,7 @@ struct CertificateCheck {
 pub(super) fn compile(settings: wire::ClientCertificate) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let subject = (!settings.subject.is_empty()).then(|| Regex::compile(&settings.subject, RegexUse::Search));
     let subject = subject.transpose().map_err(|error| XdsError::invalid("subject", error))?;
-    let mut missing = LocalReply::new(StatusCode::BAD_REQUEST, "this host needs a valid client certificate");
+    let mut missing = denial(StatusCode::BAD_REQUEST, "this host needs a valid client certificate");
     if !settings.error_page.is_empty() {
         missing.status = StatusCode::FOUND;
         missing
@@ -49,8 +49,8 @@ impl HttpFilter for CertificateCheck {
     }
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        if let Err(denial) = self.check(request) {
-            return Decision::LocalReply(denial.denying(DenialReason::ClientCertificate, "client_certificate_denied"));
+        if let Err(reply) = self.check(request) {
+            return Decision::LocalReply(*reply);
         }
         let headers = &mut request.head.headers;
         let Some(certificate) = &request.connection.certificate else {
@@ -74,7 +74,7 @@ impl CertificateCheck {
         let connection = request.connection;
         let host = without_port(request.view().authority);
         if connection.tls && !connection.server_name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(host)) {
-            return Err(LocalReply::new(StatusCode::MISDIRECTED_REQUEST, "Misdirected Request").into());
+            return Err(denial(StatusCode::MISDIRECTED_REQUEST, "Misdirected Request").into());
         }
         let certificate = connection.certificate.as_ref();
         let is_too_deep = |certificate| intermediates(certificate) > self.settings.intermediates_max as usize;
@@ -83,10 +83,14 @@ impl CertificateCheck {
         }
         let subject = || certificate.map(ClientCertificate::subject).unwrap_or_default();
         if self.subject.as_ref().is_some_and(|pattern| pattern.is_match(subject().as_bytes()) != Some(true)) {
-            return Err(LocalReply::new(StatusCode::FORBIDDEN, "client certificate unauthorized").into());
+            return Err(denial(StatusCode::FORBIDDEN, "client certificate unauthorized").into());
         }
         Ok(())
     }
+}
+
+fn denial(status: StatusCode, body: &'static str) -> LocalReply {
+    LocalReply::denying(DenialReason::ClientCertificate, "client_certificate_denied", status, body)
 }
 
 /// Many clients also send the root. As for a path length constraint, a self-issued certificate does not count (RFC

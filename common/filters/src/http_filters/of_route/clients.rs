@@ -81,8 +81,9 @@ impl HttpFilter for SourceRanges {
         if self.ranges.contain(request.client()) != self.denies {
             return Decision::Continue;
         }
-        let reply = LocalReply::new(StatusCode::FORBIDDEN, "Forbidden");
-        Decision::LocalReply(reply.denying(DenialReason::SourceAddress, "source_range_denied"))
+        let reply =
+            LocalReply::denying(DenialReason::SourceAddress, "source_range_denied", StatusCode::FORBIDDEN, "Forbidden");
+        Decision::LocalReply(reply)
     }
 
     fn is_rechecked(&self) -> bool {
@@ -132,8 +133,8 @@ impl ClientLimits {
 
     /// The response to a request beyond a limit.
     pub fn denial(&self) -> LocalReply {
-        let reply =
-            LocalReply { flags: ResponseFlags::RATE_LIMITED, ..LocalReply::new(self.status, "too many requests") };
-        reply.denying(DenialReason::RateLimited, format!("client_limit[{}]", self.id))
+        let details = format!("client_limit[{}]", self.id);
+        let reply = LocalReply::denying(DenialReason::RateLimited, details, self.status, "too many requests");
+        LocalReply { flags: ResponseFlags::RATE_LIMITED, ..reply }
     }
 }

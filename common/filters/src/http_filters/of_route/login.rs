@@ -143,8 +143,8 @@ impl Login {
 
     /// The response to a request without a session, if it is not redirected.
     pub fn denial(&self) -> LocalReply {
-        let reply = LocalReply::new(StatusCode::UNAUTHORIZED, "Login required");
-        reply.denying(DenialReason::LoginRequired, "login_required").with_source(self.source.clone())
+        LocalReply::denying(DenialReason::LoginRequired, "login_required", StatusCode::UNAUTHORIZED, "Login required")
+            .with_source(self.source.clone())
     }
 }
 

@@ -13,6 +13,7 @@ use message::{
     known::{COOKIE, HOST},
 };
 use oidc::{Cookies, LoginError, Origin};
+use proto::mesh::Outcome;
 use xds::Route;
 
 use crate::{
@@ -118,9 +119,11 @@ async fn serve_own_path(
         browser.log_out(&logins).await?
     } else {
         // Otherwise an image in a user's post would log all its readers out.
-        return Err(with_cookies(LocalReply::new(StatusCode::FORBIDDEN, "Follow a link to log out."), browser));
+        let reply = LocalReply::new(Outcome::BadRequest, StatusCode::FORBIDDEN, "Follow a link to log out.");
+        return Err(with_cookies(reply, browser));
     };
-    Err(with_cookies(next.map_or_else(|| LocalReply::new(StatusCode::OK, "You are logged out."), redirect), browser))
+    let logged_out = || LocalReply::new(Outcome::Responded, StatusCode::OK, "You are logged out.");
+    Err(with_cookies(next.map_or_else(logged_out, redirect), browser))
 }
 
 async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: Arc<Login>) -> Result<(), Failure> {
@@ -141,8 +144,7 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
         let started = Box::pin(browser.start(&login, target)).await;
         if started.is_ok() || session.is_none() {
             let url = started.map_err(|error| failure(&error, Some(&login)))?;
-            let reply = redirect(url).denying(DenialReason::LoginRequired, REDIRECT_DETAILS);
-            return Err(with_cookies(reply.with_source(login.source.clone()), browser));
+            return Err(with_cookies(LocalReply { denial: login.denial().denial, ..redirect(url) }, browser));
         }
     }
     let session = session.ok_or_else(|| Failure::Filter(Box::new(login.denial())))?;
@@ -184,7 +186,11 @@ fn take_cookies(headers: &mut Headers, is_taken: fn(&[u8]) -> bool) -> Vec<u8> {
 
 fn redirect(url: String) -> LocalReply {
     let headers = HeaderValue::try_from(url).into_iter().map(|url| (LOCATION, url)).collect();
-    LocalReply { headers, details: Some(REDIRECT_DETAILS.into()), ..LocalReply::new(StatusCode::FOUND, "") }
+    LocalReply {
+        headers,
+        details: Some(REDIRECT_DETAILS.into()),
+        ..LocalReply::new(Outcome::Redirected, StatusCode::FOUND, "")
+    }
 }
 
 fn with_cookies(mut reply: LocalReply, browser: Browser<'_>) -> Failure {
@@ -203,13 +209,13 @@ impl From<LoginError> for Failure {
 fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
     let details = format!("login_failed{{{}}}", error.to_string().replace(' ', "_"));
     // Only the access log says what the gateway has found in its network.
-    let body = match error {
-        LoginError::Unavailable(_) => "The identity provider is unavailable.".to_owned(),
-        error => format!("Cannot log in: {error}."),
+    let (outcome, body) = match error {
+        LoginError::Unavailable(_) => (Outcome::ProviderFailed, "The identity provider is unavailable.".to_owned()),
+        error => (Outcome::Unauthenticated, format!("Cannot log in: {error}.")),
     };
-    let reply = LocalReply { status: error.status(), body: body.into(), ..LocalReply::default() };
+    let reply = LocalReply::denying(DenialReason::LoginFailed, details, error.status(), "");
     let source = login.and_then(|login| login.source.clone());
-    Failure::Filter(Box::new(reply.denying(DenialReason::LoginFailed, details).with_source(source)))
+    Failure::Filter(Box::new(LocalReply { outcome, body: body.into(), ..reply.with_source(source) }))
 }
 
 #[cfg(test)]

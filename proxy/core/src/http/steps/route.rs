@@ -9,6 +9,7 @@ use bytes::Bytes;
 use filters::{Malformed, PublicAuthority, RequestView, is_grpc};
 use http::{StatusCode, header::LOCATION};
 use message::{RequestHead, known::HOST};
+use proto::mesh::Outcome;
 use telemetry::PeerLabelsId;
 use types::names::{BLOCK_ALL_ROUTE, ClusterName};
 use xds::{Action, ClusterEntry, DirectResponse, Redirect, Route};
@@ -18,7 +19,7 @@ use crate::{
     http::{
         exchange::{Exchange, Flow, Routed},
         failure::Failure,
-        reply::{Outcome, direct_reply, plain},
+        reply::{ResponseResult, direct_reply, plain},
     },
     snapshot::Snapshot,
 };
@@ -141,12 +142,13 @@ fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destin
 
 /// Responds to a request that is not forwarded: it has no route, or its route redirects or has a direct response.
 pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
-    let Exchange { connection, head, routed: Some(Routed { route, .. }), .. } = exchange else {
+    let Exchange { connection, head, record, routed: Some(Routed { route, .. }), .. } = exchange else {
         let Exchange { connection, head, .. } = exchange;
         let authority = head.headers.get_str(HOST).unwrap_or_default();
         // A client that has reused the connection of another host then opens a new one (RFC 9110, section 15.5.20).
         if connection.listener.is_misdirected(authority, &connection.config.routes) {
             return Flow::Respond(Ok(direct_reply(
+                Outcome::Redirected,
                 StatusCode::MISDIRECTED_REQUEST,
                 Bytes::new(),
                 is_grpc(&head.headers),
@@ -154,7 +156,7 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
         }
         return Failure::NoRoute.into();
     };
-    Flow::Respond(match &route.action {
+    let reply = match &route.action {
         Action::Forward(_) => return Flow::Continue,
         Action::Redirect(to) => {
             let mut request = RequestView::new(head, &connection.downstream.info);
@@ -165,15 +167,22 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
             redirect(to, PublicAuthority::of(head), &request)
         }
         Action::DirectResponse(direct) => {
-            Ok(direct_reply(direct.status, direct_body(route, direct, head), is_grpc(&head.headers)))
+            let outcome = match &*route.name {
+                _ if route.is_closed => Outcome::NoRoute,
+                BLOCK_ALL_ROUTE => Outcome::Denied,
+                _ => Outcome::Responded,
+            };
+            Ok(direct_reply(outcome, direct.status, direct_body(route, direct, head), is_grpc(&head.headers)))
         }
-    })
+    };
+    record.replied_by(route);
+    Flow::Respond(reply)
 }
 
-fn redirect(to: &Redirect, authority: &str, request: &RequestView<'_>) -> Outcome {
+fn redirect(to: &Redirect, authority: &str, request: &RequestView<'_>) -> ResponseResult {
     let location = to.location(request.scheme, authority, request.path, request.query);
     let location = http::HeaderValue::try_from(location.map_err(Failure::Malformed)?);
-    let mut response = plain(to.status, Bytes::new());
+    let mut response = plain(Outcome::Redirected, to.status, Bytes::new());
     response.head.headers.insert(LOCATION, location.map_err(|_| Failure::Malformed(Malformed::Target))?);
     Ok(response)
 }

@@ -201,11 +201,12 @@ fn local_reply(method: &Method, script: &Script, Reply { mut head, mut body }: R
         return Stop::script("the headers of respond are not valid");
     };
     let body = overload::reserve_body(body);
-    let mut reply = LocalReply { status, body, headers, details: Some(DETAILS.into()), ..LocalReply::default() };
-    if status.as_u16() >= 400 {
-        reply = reply.denying(DenialReason::ScriptDenied, DETAILS).with_source(Some(source(script)));
-    }
-    Stop::Other(Failure::Filter(Box::new(reply)))
+    let reply = if status.as_u16() >= 400 {
+        LocalReply::denying(DenialReason::ScriptDenied, DETAILS, status, "").with_source(Some(source(script)))
+    } else {
+        LocalReply { details: Some(DETAILS.into()), ..LocalReply::new(proto::mesh::Outcome::Responded, status, "") }
+    };
+    Stop::Other(Failure::Filter(Box::new(LocalReply { body, headers, ..reply })))
 }
 
 /// Makes `data` look like the client's own body, so that limits, retries, mirrors and later filters need no special

@@ -14,7 +14,7 @@ use crate::{
         exchange::{Exchange, Flow, Routed},
         failure::Failure,
         forward::{ForwardOptions, UpstreamRequest},
-        reply::Outcome,
+        reply::ResponseResult,
     },
     upstream::{DownstreamContext, Multiplexing},
     websocket::mark_upgrade,
@@ -107,7 +107,7 @@ pub(in crate::http) fn end_multiplexing(exchange: &mut Exchange) -> Flow<'_> {
 }
 
 /// Sends a request that has passed all steps, and waits for the head of its response.
-pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
+pub(in crate::http) async fn forward(exchange: &mut Exchange) -> ResponseResult {
     let Exchange { connection, head, body, record, routed, .. } = exchange;
     let routed = routed.as_ref().ok_or(Failure::NoRoute)?;
     let (forward, _) = routed.forward().ok_or(Failure::NoRoute)?;
@@ -142,6 +142,7 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
     };
     let started = connection.config.filters.envoy_headers.then(Instant::now);
     let request = (&mut *head, mem::replace(body, RequestBody::Empty));
+    record.forwarding();
     let outcome =
         UpstreamRequest::new(cluster, connection.worker, request, &options, &mut record.attempts).send().await;
     record.attempted();

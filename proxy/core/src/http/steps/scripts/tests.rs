@@ -119,7 +119,9 @@ async fn the_proxy_frames_a_changed_response_and_the_next_script_sees_it() {
         let connection = inbound(vec![next, script("b", "response", code)]);
         let mut request = exchange(connection, &format!("{method} / HTTP/1.1\nhost: a"));
         assert_eq!(pass_all(&mut request).await, None);
-        let response = request.finish(Ok(direct_reply(StatusCode::OK, "old".into(), false))).await;
+        let response = request
+            .finish(Ok(direct_reply(proto::mesh::Outcome::Responded, StatusCode::OK, "old".into(), false)))
+            .await;
         let headers = ["x-saw", "content-length"].map(|name| response.head.headers.get_str(name));
         assert_eq!(headers, [Some(status), length], "{code}");
         assert_eq!(response.body.collect().await.unwrap().to_bytes(), body, "{code}");
@@ -398,7 +400,9 @@ async fn a_response_streams_through_its_script() {
     ] {
         let mut request = exchange(inbound(vec![script("a", "response", code)]), GET);
         assert_eq!(pass_all(&mut request).await, None);
-        let response = request.finish(Ok(direct_reply(StatusCode::OK, "old".into(), false))).await;
+        let response = request
+            .finish(Ok(direct_reply(proto::mesh::Outcome::Responded, StatusCode::OK, "old".into(), false)))
+            .await;
         let body = response.body.collect().await.ok().map(http_body_util::Collected::to_bytes);
         assert_eq!(body.as_deref(), expected.map(str::as_bytes), "{code}");
     }
