@@ -20,6 +20,7 @@ use types::{Revision, names::workload_name};
 use crate::{
     Observer, edges,
     history::{Archive, RAW_RESOLUTION, TrafficQuery},
+    inferred::convert_denials,
     proxies::{RECONNECT_TIME, dedup_proxies, is_lost},
     report::unix_time,
     states::MemberRole,
@@ -230,7 +231,9 @@ impl Observer {
             all.members.push(member);
             // The directory may still list a replaced member at the address of its successor. Totals have no origin.
             let is_new = |part: &TrafficResponse| part.origin == 0 || !first_buckets.contains_key(&part.origin);
-            if let Some(response) = response.filter(is_new) {
+            if let Some(mut response) = response.filter(is_new) {
+                // The member may still run release 0.4.0.
+                response.edges.iter_mut().flat_map(edges::parts).for_each(|(_, traffic)| convert_denials(traffic));
                 first_buckets.insert(response.origin, response.first_bucket);
                 parts.push(response);
             }

@@ -1,8 +1,8 @@
 //! Sums, quantiles and error rates of traffic counters.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use proto::mesh::Traffic;
+use proto::mesh::{Outcome, Traffic};
 
 /// The z-score from which a difference is significant. It is high because each comparison is repeated many times.
 pub const Z: f64 = 3.0;
@@ -43,7 +43,7 @@ pub fn sum<'a>(all: impl Iterator<Item = &'a Traffic>) -> Traffic {
     total
 }
 
-/// All requests, with and without a response.
+/// All requests for the backend, with and without a response. Replies of the mesh are not among them.
 pub fn requests(traffic: &Traffic) -> u64 {
     let Traffic { succeeded, client_errors, server_errors, no_response, .. } = traffic;
     [*client_errors, *server_errors, *no_response].into_iter().fold(*succeeded, u64::saturating_add)
@@ -54,10 +54,9 @@ pub fn failures(traffic: &Traffic) -> u64 {
     traffic.server_errors.saturating_add(traffic.no_response)
 }
 
-/// The connections that reached no endpoint, were reset in place of a response, or were denied.
+/// The connections that reached no endpoint, or were reset in place of a response.
 pub fn refused_connections(traffic: &Traffic) -> u64 {
-    // The caller's proxy sees most denials as resets, so they overlap.
-    traffic.failed_connections.max(traffic.denied_connections).min(traffic.connections)
+    traffic.failed_connections.min(traffic.connections)
 }
 
 /// The established connections, if clients have sent data and the server none at all.
@@ -66,12 +65,11 @@ pub(crate) fn connections_without_response(traffic: &Traffic) -> u64 {
     if is_silent { traffic.connections - refused_connections(traffic) } else { 0 }
 }
 
-/// The percentage of requests without a response, with a server error or denied, and of refused connections. `None`
-/// without both.
+/// The percentage of requests without a response or with a server error, and of refused connections. `None` without
+/// both.
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     let all = requests(traffic).saturating_add(traffic.connections);
-    let refused = refused_connections(traffic).saturating_add(traffic.denied_requests.min(traffic.client_errors));
-    (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused)) / number(all))
+    (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused_connections(traffic))) / number(all))
 }
 
 /// Whether any request or connection has completed, or is open.
@@ -79,11 +77,56 @@ pub(crate) fn is_used(traffic: &Traffic) -> bool {
     [requests(traffic), traffic.connections, traffic.open_connections, traffic.active_requests] != [0; 4]
 }
 
-/// Whether a connection to the peer was established.
-pub fn was_connected(traffic: &Traffic) -> bool {
-    let signs = [traffic.succeeded, traffic.client_errors, traffic.open_connections, traffic.denied_connections];
-    // A connection that was reset has failed, but carried bytes.
-    signs != [0; 4] || traffic.connections > traffic.failed_connections || traffic.tcp_received_bytes > 0
+/// Whether the application has answered a request, or has accepted a connection. Without that, an edge that lacks
+/// mutual TLS has carried no plaintext.
+pub fn has_answers(traffic: &Traffic) -> bool {
+    let unanswered = traffic.outcomes.values().copied().fold(0, u64::saturating_add) - traffic.replies();
+    // A connection that began before the time range is not among its `connections`.
+    requests(traffic).saturating_add(traffic.connections) > unanswered
+        || traffic.tcp_sent_bytes > 0
+        || traffic.open_connections > 0
+}
+
+/// Removes up to `count` requests that were counted as the backend's 4xx, although a proxy has rejected them. Returns
+/// how many it has removed.
+pub(crate) fn remove_rejected_requests(traffic: &mut Traffic, count: u64) -> u64 {
+    let removed = take_up_to(&mut traffic.client_errors, count);
+    let mut left = removed;
+    for (statuses, of_rejections) in
+        [(&mut traffic.statuses, [403, 401, 429]), (&mut traffic.grpc_statuses, [7, 16, 8])]
+    {
+        for status in of_rejections {
+            left -= take_from(statuses, status, left);
+        }
+    }
+    // Otherwise the histogram does not show which of its latencies are theirs.
+    if requests(traffic) == 0 {
+        traffic.latencies.clear();
+    }
+    removed
+}
+
+/// As [`remove_rejected_requests`], for connections. A caller sees most rejections as resets.
+pub(crate) fn remove_rejected_connections(traffic: &mut Traffic, count: u64) -> u64 {
+    let removed = take_up_to(&mut traffic.connections, count);
+    take_up_to(&mut traffic.closed_connections, removed);
+    let failed = take_up_to(&mut traffic.failed_connections, removed);
+    let reset = take_from(&mut traffic.outcomes, Outcome::Reset.key(), failed);
+    take_from(&mut traffic.outcomes, Outcome::Unknown.key(), failed - reset);
+    removed
+}
+
+/// Subtracts up to `count` from the counter of `key`, and returns how much that was. It leaves no counter at 0.
+pub(crate) fn take_from(counters: &mut BTreeMap<u64, u64>, key: u64, count: u64) -> u64 {
+    let taken = counters.get_mut(&key).map_or(0, |counter| take_up_to(counter, count));
+    counters.retain(|_, counter| *counter > 0);
+    taken
+}
+
+fn take_up_to(counter: &mut u64, count: u64) -> u64 {
+    let taken = count.min(*counter);
+    *counter -= taken;
+    taken
 }
 
 /// A count as a floating point number, for metrics and statistics.
@@ -161,15 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_connection_was_established_and_a_refused_one_was_not() {
-        let refused = Traffic { connections: 4, failed_connections: 4, ..Traffic::default() };
-        assert!(!was_connected(&refused));
-        assert!(was_connected(&Traffic { tcp_received_bytes: 32, ..refused }));
-    }
-
-    #[test]
-    fn a_denied_connection_is_an_error() {
-        let traffic = Traffic { connections: 4, failed_connections: 1, denied_connections: 2, ..Traffic::default() };
-        assert_eq!(error_percent(&traffic), Some(50.0));
+    fn neither_a_reply_of_the_mesh_nor_a_failed_attempt_is_an_answer() {
+        let mut traffic = Traffic { server_errors: 3, connections: 4, failed_connections: 4, ..Traffic::default() };
+        traffic.add_outcome(Outcome::Limited, 25);
+        traffic.add_outcome(Outcome::NoEndpoint, 7);
+        assert!(!has_answers(&traffic));
+        assert!(has_answers(&Traffic { server_errors: 4, ..traffic }), "the application has sent one 500");
     }
 }

@@ -1,10 +1,15 @@
 //! Deduplicates the edges that several proxies and members report, and adds them up.
+//!
+//! - The caller's proxy reports a call. The callee's proxy reports its own replies, because only it knows their source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, Traffic, TrafficPeer, TrafficResponse};
+use proto::mesh::{Edge, Outcome, Traffic, TrafficPeer, TrafficResponse};
 
-use crate::{counts::requests, history::merge_steps};
+use crate::{
+    counts::{remove_rejected_connections, remove_rejected_requests, requests, take_from},
+    history::merge_steps,
+};
 
 /// The reports of all proxies, with each call in one edge.
 pub fn counted_once(reports: TrafficResponse) -> TrafficResponse {
@@ -21,10 +26,10 @@ pub(crate) fn both_sides(reports: TrafficResponse) -> (TrafficResponse, Vec<Edge
 /// the source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = source_reported_counts(&all);
-    let once = |edge: Edge| {
-        if edge.inbound && is_reported_by_source(&edge, reporting, &reported) { denials(edge) } else { Some(edge) }
-    };
-    let mut edges: Vec<_> = all.into_iter().filter_map(once).collect();
+    let (mut of_callees, mut edges): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|edge| edge.inbound && is_reported_by_source(edge, reporting, &reported));
+    correct_callers(&mut edges, &mut of_callees);
+    edges.extend(of_callees.into_iter().filter_map(only_replies));
     for edge in &mut edges {
         edge.reporter_host.clear();
     }
@@ -36,6 +41,7 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
             if earlier.reason.is_empty() {
                 earlier.reason = std::mem::take(&mut later.reason);
             }
+            earlier.reply_sources.append(&mut later.reply_sources);
             merge_steps(&mut earlier.steps, std::mem::take(&mut later.steps));
         }
         same
@@ -54,13 +60,64 @@ pub fn by_step<'a>(edges: impl Iterator<Item = &'a Edge>) -> BTreeMap<u64, Traff
     sums
 }
 
-/// What only the destination's proxy knows of an edge: its caller sees a 403, or a closed connection.
-fn denials(mut edge: Edge) -> Option<Edge> {
-    for traffic in edge.steps.iter_mut().map(|step| &mut step.traffic).chain([&mut edge.traffic]).flatten() {
-        let Traffic { denied_requests, denied_connections, .. } = *traffic;
-        *traffic = Traffic { denied_requests, denied_connections, ..Traffic::default() };
+/// The traffic of an edge in each step, by its start, and in the whole time range.
+pub(crate) fn parts(edge: &mut Edge) -> impl Iterator<Item = (Option<i64>, &mut Traffic)> {
+    let steps = edge.steps.iter_mut().filter_map(|step| Some((Some(step.start), step.traffic.as_mut()?)));
+    steps.chain(edge.traffic.as_mut().map(|traffic| (None, traffic)))
+}
+
+/// What is kept of a callee's edge that its caller reports too.
+fn only_replies(mut edge: Edge) -> Option<Edge> {
+    for (_, traffic) in parts(&mut edge) {
+        let outcomes = traffic.replies_by_outcome().map(|(outcome, count)| (outcome.key(), count)).collect();
+        *traffic = Traffic { outcomes, ..Traffic::default() };
     }
-    edge.traffic.as_ref().is_some_and(|traffic| *traffic != Traffic::default()).then_some(edge)
+    edge.traffic.as_ref().is_some_and(|traffic| traffic.replies() > 0).then_some(edge)
+}
+
+/// Corrects the callers' edges by the outcomes that the callees' proxies report for the same calls.
+fn correct_callers(edges: &mut [Edge], of_callees: &mut [Edge]) {
+    let mut unmatched = BTreeMap::<_, BTreeMap<_, Traffic>>::new();
+    for edge in of_callees.iter_mut().filter(|edge| edge.traffic.as_ref().is_some_and(|all| !all.outcomes.is_empty())) {
+        let sums = unmatched.entry(service_account_and_service(edge)).or_default();
+        parts(edge).for_each(|(start, traffic)| sums.entry(start).or_default().add(traffic));
+    }
+    let mut correct = |is_selected: fn(&Edge) -> bool, correction: fn(&mut Traffic, &mut Traffic)| {
+        for edge in edges.iter_mut().filter(|edge| !edge.inbound && is_selected(edge)) {
+            let Some(sums) = unmatched.get_mut(&service_account_and_service(edge)) else { continue };
+            for (start, sent) in parts(edge) {
+                if let Some(received) = sums.get_mut(&start) {
+                    correction(sent, received);
+                }
+            }
+        }
+    };
+    // Without mutual TLS, the replies on a caller's edge are those of its own proxy.
+    correct(|edge| edge.mutual_tls, remove_signalled);
+    correct(|_| true, correct_unsignalled);
+}
+
+/// Removes the replies that the callee's proxy has signalled to the caller's, from the counts of both.
+fn remove_signalled(sent: &mut Traffic, received: &mut Traffic) {
+    for (outcome, count) in received.replies_by_outcome().collect::<Vec<_>>() {
+        let signalled = take_from(&mut sent.outcomes, outcome.key(), count);
+        take_from(&mut received.outcomes, outcome.key(), signalled);
+    }
+}
+
+/// A TCP connection carries no signal, and Envoy and release 0.4.0 know none. Such a caller takes a rejection for the
+/// backend's 4xx or reset, and a closed port for a reset.
+fn correct_unsignalled(sent: &mut Traffic, received: &mut Traffic) {
+    for outcome in [Outcome::Denied, Outcome::Unauthenticated, Outcome::Limited] {
+        let count = received.count(outcome);
+        let requests = remove_rejected_requests(sent, count);
+        let connections = remove_rejected_connections(sent, count - requests);
+        take_from(&mut received.outcomes, outcome.key(), requests + connections);
+    }
+    let resets = sent.count(Outcome::Reset).min(sent.failed_connections);
+    let refused = take_from(&mut received.outcomes, Outcome::ConnectRefused.key(), resets);
+    take_from(&mut sent.outcomes, Outcome::Reset.key(), refused);
+    sent.add_outcome(Outcome::ConnectRefused, refused);
 }
 
 /// The key by which edges are sorted and merged.
@@ -108,10 +165,11 @@ fn service_account_and_service(edge: &Edge) -> ServiceAccountAndService {
     (service_account.unwrap_or_default(), service.unwrap_or_default())
 }
 
-/// Requests and connections, open ones too.
+/// Requests and connections, open ones too. Those that the caller's own proxy has replied to never reach the callee.
 fn request_and_connection_count(edge: &Edge) -> u64 {
     let count = |traffic: &Traffic| {
-        requests(traffic) + traffic.connections + traffic.open_connections + traffic.active_requests
+        let replies = if edge.inbound || edge.mutual_tls { traffic.replies() } else { 0 };
+        requests(traffic) + traffic.connections + traffic.open_connections + traffic.active_requests + replies
     };
     edge.traffic.as_ref().map_or(0, count)
 }
@@ -160,12 +218,47 @@ mod tests {
     #[test]
     fn denials_and_callers_of_other_clusters_are_taken_from_the_destination() {
         let mut denied = edge("shop", true, 5);
-        denied.traffic.as_mut().expect("set").denied_requests = 2;
+        denied.traffic.as_mut().expect("set").add_outcome(Outcome::Denied, 2);
         let mut remote = edge("shop", true, 7);
         remote.source.as_mut().expect("set").cluster = "east.example".to_owned();
         let found = deduplicate(vec![edge("shop", false, 5), denied, remote], &["default/shop".to_owned()].into());
         let total = crate::counts::sum(found.iter().filter_map(|edge| edge.traffic.as_ref()));
-        assert_eq!((total.succeeded, total.denied_requests), (12, 2));
+        assert_eq!((total.succeeded, total.count(Outcome::Denied)), (12, 2));
+    }
+
+    fn with(outcome: Outcome, count: u64, mut traffic: Traffic) -> Traffic {
+        traffic.add_outcome(outcome, count);
+        traffic
+    }
+
+    /// The traffic of one call that both proxies report, after the deduplication. It is the same in its only step.
+    fn combined(sent: Traffic, received: Traffic) -> Traffic {
+        let all = [(false, sent), (true, received)].map(|(inbound, traffic)| Edge {
+            steps: vec![proto::mesh::Step { start: 5, traffic: Some(traffic.clone()) }],
+            traffic: Some(traffic),
+            ..edge("shop", inbound, 0)
+        });
+        let found = deduplicate(all.into(), &["default/shop".to_owned()].into());
+        let total = crate::counts::sum(found.iter().filter_map(|edge| edge.traffic.as_ref()));
+        assert_eq!(by_step(found.iter())[&5], total);
+        total
+    }
+
+    #[test]
+    fn a_reply_of_the_callees_proxy_counts_once_and_not_for_the_backend() {
+        let not_found = |client_errors| Traffic { client_errors, ..Traffic::default() };
+        let denied = with(Outcome::Denied, 5, not_found(2));
+        assert_eq!(combined(denied.clone(), denied.clone()), denied, "the built-in proxy gets a signal");
+        assert_eq!(combined(not_found(7), denied.clone()), denied, "an Envoy sees a 403");
+    }
+
+    #[test]
+    fn the_callees_proxy_says_why_it_has_reset_a_connection() {
+        let failed = || Traffic { connections: 4, failed_connections: 4, ..Traffic::default() };
+        let denied = with(Outcome::Denied, 4, Traffic::default());
+        assert_eq!(combined(with(Outcome::Reset, 4, failed()), denied.clone()), denied);
+        let refused = with(Outcome::ConnectRefused, 4, failed());
+        assert_eq!(combined(with(Outcome::Reset, 4, failed()), refused.clone()), refused);
     }
 
     #[test]

@@ -228,9 +228,10 @@ fn add_calls_of_envoys(compiled: &CompiledMesh, reported: &mut [ProxyCalls], edg
             inbound: edge.inbound,
             principal: if is_mutual { principal } else { String::new() },
             tls: is_mutual,
-            http: requests(&traffic) > 0,
-            rejected: traffic.succeeded + traffic.connections == 0 && traffic.client_errors > 0,
-            count: requests(&traffic) + traffic.connections,
+            // A reply of the mesh does not say which protocol its call had.
+            http: requests(&traffic) > 0 || (traffic.connections == 0 && traffic.replies() > 0),
+            rejected: traffic.succeeded + traffic.connections == 0 && traffic.client_errors + traffic.replies() > 0,
+            count: requests(&traffic) + traffic.connections + traffic.replies(),
             ..ReportedCall::default()
         };
         let reporters = envoys.get_mut(&(own.namespace.clone(), own.service_account.clone()));

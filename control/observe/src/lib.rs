@@ -23,6 +23,7 @@ mod explain_service;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
+mod inferred;
 #[cfg(test)]
 mod load_test;
 mod metrics;

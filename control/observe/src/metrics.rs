@@ -12,7 +12,7 @@ use types::{
 
 use crate::{
     Observer,
-    counts::{number, was_connected},
+    counts::{has_answers, number, requests},
     series::{Histogram, Sample, Series},
     workload_names::canonical_service,
 };
@@ -72,20 +72,22 @@ const FAMILIES: [Family; 8] = [
     ("istio_response_bytes", "Response body sizes.", |edge, traffic| {
         histogram(edge, &traffic.response_sizes, number(traffic.response_bytes))
     }),
-    ("istio_tcp_connections_opened_total", "TCP connections opened.", |_, traffic| tcp(traffic, traffic.connections)),
-    ("istio_tcp_connections_closed_total", "TCP connections closed.", |_, traffic| {
-        tcp(traffic, traffic.closed_connections)
+    ("istio_tcp_connections_opened_total", "TCP connections opened.", |edge, traffic| {
+        tcp(edge, traffic, traffic.connections.saturating_add(rejected_connections(edge, traffic)))
     }),
-    ("istio_tcp_received_bytes_total", "Bytes received over TCP connections.", |_, traffic| {
-        tcp(traffic, traffic.tcp_received_bytes)
+    ("istio_tcp_connections_closed_total", "TCP connections closed.", |edge, traffic| {
+        tcp(edge, traffic, traffic.closed_connections.saturating_add(rejected_connections(edge, traffic)))
     }),
-    ("istio_tcp_sent_bytes_total", "Bytes sent over TCP connections.", |_, traffic| {
-        tcp(traffic, traffic.tcp_sent_bytes)
+    ("istio_tcp_received_bytes_total", "Bytes received over TCP connections.", |edge, traffic| {
+        tcp(edge, traffic, traffic.tcp_received_bytes)
+    }),
+    ("istio_tcp_sent_bytes_total", "Bytes sent over TCP connections.", |edge, traffic| {
+        tcp(edge, traffic, traffic.tcp_sent_bytes)
     }),
 ];
 
 fn response(response: &Responses) -> (Labels, Sample) {
-    let Responses { code, grpc, grpc_status, flags, count } = response;
+    let Responses { code, grpc, grpc_status, flags, count, .. } = response;
     let grpc_status = if *grpc { grpc_status.to_string() } else { String::new() };
     let labels = vec![
         (istio_labels::PROTOCOL, protocol(*grpc)),
@@ -112,9 +114,15 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     vec![(vec![(istio_labels::PROTOCOL, protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
 }
 
+/// The replies of the mesh that are no responses. Istio counts such a connection as opened and closed.
+fn rejected_connections(edge: &Edge, traffic: &Traffic) -> u64 {
+    let responses = edge.responses.iter().map(|response| response.count).fold(0, u64::saturating_add);
+    traffic.replies().saturating_sub(responses.saturating_sub(requests(traffic)))
+}
+
 /// Nothing for an edge without connections.
-fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
-    if traffic.connections == 0 && traffic.open_connections == 0 {
+fn tcp(edge: &Edge, traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
+    if [traffic.connections, traffic.open_connections, rejected_connections(edge, traffic)] == [0; 3] {
         return Vec::new();
     }
     let labels = vec![(istio_labels::PROTOCOL, "tcp".to_owned()), (istio_labels::RESPONSE_FLAGS, "-".to_owned())];
@@ -136,7 +144,7 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     labels.extend(istio_labels::SERVICE.into_iter().zip([host.as_str(), name, namespace].map(or_unknown)));
     let security = match edge.mutual_tls {
         true => "mutual_tls",
-        false if edge.inbound || edge.traffic.as_ref().is_some_and(was_connected) => "none",
+        false if edge.inbound || edge.traffic.as_ref().is_some_and(has_answers) => "none",
         false => UNKNOWN,
     };
     labels.push((istio_labels::SECURITY_POLICY, security.to_owned()));

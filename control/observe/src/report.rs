@@ -12,7 +12,7 @@ use std::{
 
 use control::OpenStream;
 use proto::{
-    mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer},
+    mesh::{Outcome, ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer},
     traffic_fields,
 };
 use tokio::time::{sleep, timeout};
@@ -22,6 +22,7 @@ use types::{DurationHistogram, SpiffeId, TrustDomain, names::service_of_host, po
 use crate::{
     Observer,
     history::{EdgeKey, History, RAW_RESOLUTION, sum_of_counts},
+    inferred::{convert_denials, convert_report},
     proxies::{ProxyKey, ProxyNode},
     workload_names::remove_instance,
 };
@@ -159,7 +160,7 @@ pub(crate) fn count_edges(
 ) {
     let host = quota_identity.host().map(|_| quota_identity);
     let now = unix_time();
-    for edge in plausible(own, edges) {
+    for mut edge in plausible(own, edges) {
         let Some(traffic) = edge.traffic.filter(|traffic| *traffic != Traffic::default()) else { continue };
         let peer = without_local_cluster(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
         let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
@@ -175,20 +176,25 @@ pub(crate) fn count_edges(
         let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
         let key =
             EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host, route };
-        history.add(quota_identity, key, &bounded(traffic, &edge.responses), &edge.responses, now);
+        let traffic = normalized(traffic, &mut edge.responses);
+        history.add(quota_identity, key, &traffic, &edge.responses, now);
     }
 }
 
-/// Limits the keys of the histograms to the valid ones, and adds the statuses.
-fn bounded(mut traffic: Traffic, responses: &[Responses]) -> Traffic {
+/// Limits the keys of the histograms to the valid ones, adds the backend's statuses, and infers missing outcomes.
+fn normalized(mut traffic: Traffic, responses: &mut [Responses]) -> Traffic {
+    convert_report(&mut traffic, responses);
     for counts in traffic_fields!(histograms: &mut traffic) {
         counts.truncate(DurationHistogram::MESH.len() + 1);
     }
-    let [latencies, ..] = traffic_fields!(maps: &mut traffic).map(std::mem::take);
+    let [latencies, _, _, outcomes] = traffic_fields!(maps: &mut traffic).map(std::mem::take);
+    for (key, count) in outcomes {
+        traffic.add_outcome(Outcome::from_key(key).unwrap_or_default(), count);
+    }
     for (micros, count) in latencies.into_iter().filter(|(_, count)| *count > 0) {
         proto::add_latency(&mut traffic.latencies, micros, count);
     }
-    for response in responses {
+    for response in responses.iter().filter(|response| !response.outcome().is_reply()) {
         let (statuses, status) = if response.grpc && response.code == 200 {
             // 2 is UNKNOWN.
             (&mut traffic.grpc_statuses, if response.grpc_status <= 16 { response.grpc_status } else { 2 })
@@ -197,6 +203,7 @@ fn bounded(mut traffic: Traffic, responses: &[Responses]) -> Traffic {
         };
         *statuses.entry(status.into()).or_default() += response.count;
     }
+    convert_denials(&mut traffic);
     traffic
 }
 
@@ -330,6 +337,33 @@ mod tests {
         };
         assert_eq!(counts(history.in_memory(ObserveRequest::default(), unix_time())), [1, 1, 2]);
         assert_eq!(counts(history.totals(|_| true)), [2, 2]);
+    }
+
+    #[test]
+    fn the_replies_in_a_report_of_release_0_4_do_not_count_for_the_backend() {
+        let mut responses = [(200, "-", 5), (429, "RL", 25), (403, "-", 2), (403, "UAEX", 1), (503, "UH", 4)]
+            .map(|(code, flags, count)| Responses { code, flags: flags.to_owned(), count, ..Responses::default() });
+        let reported = Traffic {
+            succeeded: 5,
+            client_errors: 28,
+            server_errors: 4,
+            legacy_denied_requests: 3,
+            connections: 6,
+            legacy_denied_connections: 6,
+            ..Traffic::default()
+        };
+        let mut expected =
+            Traffic { succeeded: 5, server_errors: 4, statuses: [(200, 5), (503, 4)].into(), ..Traffic::default() };
+        for (outcome, count) in [(Outcome::Limited, 25), (Outcome::Denied, 9), (Outcome::NoEndpoint, 4)] {
+            expected.add_outcome(outcome, count);
+        }
+        assert_eq!(normalized(reported, &mut responses), expected);
+    }
+
+    #[test]
+    fn a_proxy_cannot_invent_outcomes() {
+        let reported = Traffic { outcomes: (1000..2000).map(|key| (key, 1)).collect(), ..Traffic::default() };
+        assert_eq!(normalized(reported, &mut []).outcomes, [(Outcome::Unknown.key(), 1000)].into());
     }
 
     #[test]

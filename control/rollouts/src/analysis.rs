@@ -74,8 +74,7 @@ impl Sample {
     }
 
     /// A request that finds no healthy endpoint has no version. Such failures count against a canary that has served
-    /// less than half of its share, up to the shortfall. Injected faults have no version either, but take from both
-    /// versions alike.
+    /// less than half of its share, up to the shortfall.
     fn add_unattributed(&mut self, failures: u64, weight: u32) {
         let expected = expected_share(requests(&self.stable), weight);
         let served = requests(&self.canary);

@@ -92,7 +92,7 @@ impl<'a> Reporters<'a> {
             .edges
             .retain(|edge| !edge.inbound || self.endpoints.contains(&service_account(edge.destination.as_ref())));
         let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
-        // A denied request is a client error.
+        // The application itself may deny a request, which is a client error.
         let is_served = |edge: &&Edge| {
             edge.traffic.as_ref().is_some_and(|traffic| traffic.succeeded > 0 || traffic.server_errors > 0)
         };

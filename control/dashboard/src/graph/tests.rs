@@ -132,7 +132,8 @@ fn a_large_mesh_is_merged_until_it_is_readable() {
 fn a_node_that_is_down_has_a_reason() {
     let (mut services, mut edges) = bookinfo();
     services.push(service("default", "ratings", &[]));
-    let failed = Traffic { server_errors: 5, ..Traffic::default() };
+    let mut failed = Traffic { server_errors: 5, ..Traffic::default() };
+    failed.add_outcome(proto::mesh::Outcome::NoEndpoint, 5);
     let unconnected =
         call(traffic_peer("default", "reviews", "v2"), TrafficPeer::default(), &host("default", "ratings"), failed);
     edges.push(Edge { mutual_tls: false, ..unconnected });

@@ -105,6 +105,7 @@ fn attributes(request: &AccessLogEntry) -> Vec<KeyValue> {
         ("request_id", &request.request_id),
         ("response_flags", &request.response_flags),
         ("response_code_details", &request.details),
+        ("outcome", &request.outcome().name()),
         ("denial_reason", &request.denial_reason),
         ("denial_source", &request.denial_source),
         ("route_name", &request.route),

@@ -2,10 +2,18 @@
 //!
 //! For each edge with traffic, in the order of their indexes: the delta to the previous index, the length of the rest,
 //! a bitmap of the non-zero counters and gauges, those values, and for each map its length and its entries, with the
-//! delta of each key. All are varints. Blocks are stored, so a change to this needs a new version of the files.
+//! delta of each key. All are varints.
+//!
+//! Blocks are stored, and members of two releases replicate each other's files. A reader skips the maps that it does
+//! not know, so a new map may follow the last one. Any other change needs a new version of the files.
 
 use prost::encoding::{decode_varint, encode_varint};
-use proto::{mesh::Traffic, traffic_fields};
+use proto::{
+    mesh::{Outcome, Traffic},
+    traffic_fields,
+};
+
+use crate::{counts::failures, inferred::convert_denials};
 
 /// The bit of the first gauge. Those below are for counters.
 const GAUGES_BIT: u32 = 21;
@@ -67,8 +75,11 @@ impl Block {
 impl PackedCounts<'_> {
     /// Adds the counts to `traffic`, which is of another time. So gauges keep their peak. Returns the packed gauges.
     pub(super) fn add_to(self, traffic: &mut Traffic) -> [u64; 4] {
+        let errors = |traffic: &Traffic| failures(traffic).saturating_add(traffic.failed_connections);
+        let errors_before = errors(traffic);
         let mut rest = self.0;
-        let mut next = || decode_varint(&mut rest).unwrap_or_default();
+        let mut is_truncated = false;
+        let mut next = || decode_varint(&mut rest).inspect_err(|_| is_truncated = true).unwrap_or_default();
         let present = next();
         for (bit, counter) in (0..).zip(traffic_fields!(counters: &mut traffic)) {
             if present >> bit & 1 == 1 {
@@ -89,6 +100,11 @@ impl PackedCounts<'_> {
                 let count = map.entry(key).or_default();
                 *count = count.saturating_add(next());
             }
+        }
+        // The counts of release 0.4.0 end before the map of outcomes, and do not say why a call has failed.
+        if is_truncated {
+            traffic.add_outcome(Outcome::Unknown, errors(traffic) - errors_before);
+            convert_denials(traffic);
         }
         gauges
     }
@@ -118,6 +134,7 @@ mod tests {
     fn packed_counts_round_trip_and_are_small() {
         let mut busy =
             Traffic { statuses: [(200, 290), (503, 11)].into(), ..traffic(&[(300, 11, 3), (1, 0, 3_600_000)]) };
+        busy.add_outcome(Outcome::Limited, 25);
         let values = [u64::MAX, 1 << 40].into_iter().chain(1..);
         traffic_fields!(counters: &mut busy).into_iter().zip(values).for_each(|(counter, value)| *counter = value);
         traffic_fields!(gauges: &mut busy).into_iter().zip(7..).for_each(|(gauge, value)| *gauge = value);
@@ -130,6 +147,24 @@ mod tests {
         assert_eq!(sum, busy);
         found[1].1.add_to(&mut sum);
         assert_eq!((sum.server_errors, sum.open_connections), (2, 7), "a gauge keeps its peak");
-        assert_eq!(found[1].1.0.len(), 9, "a bitmap of four bytes, two values, and three empty maps");
+        assert_eq!(found[1].1.0.len(), 10, "a bitmap of four bytes, two values, and four empty maps");
+    }
+
+    #[test]
+    fn the_counts_of_release_0_4_get_outcomes() {
+        // The bitmap has the counters 0, 1, 2 and 8: 5 successes, 3 client errors, 1 server error and 2 denials. Of the
+        // three maps, only the second has an entry: 3 times status 403.
+        let stored = [0x87, 0x02, 5, 3, 1, 2, 0, 1, 0x93, 0x03, 3, 0];
+        let mut traffic = Traffic::default();
+        PackedCounts(&stored).add_to(&mut traffic);
+        let expected = Traffic {
+            succeeded: 5,
+            client_errors: 1,
+            server_errors: 1,
+            statuses: [(403, 1)].into(),
+            outcomes: [(Outcome::Unknown.key(), 1), (Outcome::Denied.key(), 2)].into(),
+            ..Traffic::default()
+        };
+        assert_eq!(traffic, expected);
     }
 }

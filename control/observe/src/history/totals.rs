@@ -29,7 +29,7 @@ impl CumulativeCounters {
         self.traffic.add(traffic);
         // Metrics have Istio's buckets instead.
         self.traffic.latencies.clear();
-        for Responses { code, grpc, grpc_status, flags, count } in responses {
+        for Responses { code, grpc, grpc_status, flags, count, .. } in responses {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();
             self.count_response(ResponseLabels { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);
         }
@@ -50,7 +50,7 @@ impl CumulativeCounters {
     pub(super) fn responses(&self) -> Vec<Responses> {
         let all = self.responses.iter().map(|(response, count)| {
             let ResponseLabels { code, grpc, grpc_status, flags } = response.clone();
-            Responses { code, grpc, grpc_status, flags, count: *count }
+            Responses { code, grpc, grpc_status, flags, count: *count, ..Responses::default() }
         });
         all.collect()
     }

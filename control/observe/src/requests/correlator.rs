@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::mesh::{AccessLogEntry, TrafficPeer};
+use proto::mesh::{AccessLogEntry, Outcome, TrafficPeer};
 
 /// Proxies send their entries every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
@@ -83,7 +83,10 @@ fn is_same(one: &AccessLogEntry, other: &AccessLogEntry) -> bool {
 /// The entry of the caller's proxy, merged with that of the destination's proxy.
 fn merged_entry(sent: AccessLogEntry, received: AccessLogEntry) -> AccessLogEntry {
     let rejected = received.response_code >= 400 && !received.details.is_empty();
+    // Only a built-in proxy signals its outcome to its caller.
+    let is_unsignalled = sent.outcome() == Outcome::Answered && sent.response_code == received.response_code;
     AccessLogEntry {
+        outcome: if is_unsignalled { received.outcome } else { sent.outcome },
         source: merged_peer(sent.source, received.source),
         destination: merged_peer(received.destination, sent.destination),
         details: if rejected { received.details } else { sent.details },

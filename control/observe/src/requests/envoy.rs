@@ -141,27 +141,35 @@ pub(crate) fn edge(request: &AccessLogEntry) -> ReportedEdge {
 fn traffic(request: &AccessLogEntry) -> Traffic {
     let request_bytes = request.request_bytes;
     let response_bytes = request.response_bytes;
-    let denied = u64::from(request.is_denied());
+    let outcome = request.outcome();
+    let mut traffic = Traffic::default();
     if request.protocol == "TCP" {
+        if outcome.is_reply() {
+            traffic.add_outcome(outcome, 1);
+            return traffic;
+        }
+        let failed_connections = u64::from(request.has_failed() && response_bytes == 0);
+        traffic.add_outcome(outcome, failed_connections);
         return Traffic {
             connections: 1,
             closed_connections: 1,
-            denied_connections: denied,
-            failed_connections: u64::from(request.has_failed() && denied == 0 && response_bytes == 0),
+            failed_connections,
             tcp_received_bytes: request_bytes,
             tcp_sent_bytes: response_bytes,
-            ..Traffic::default()
+            ..traffic
         };
     }
-    let mut traffic = Traffic { request_bytes, response_bytes, denied_requests: denied, ..Traffic::default() };
-    proto::add_latency(&mut traffic.latencies, request.latency_micros(), 1);
-    *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
+    traffic.add_outcome(outcome, 1);
+    if !outcome.is_reply() {
+        proto::add_latency(&mut traffic.latencies, request.latency_micros(), 1);
+        *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
+    }
     let duration = Duration::from_micros(request.latency_micros());
     traffic.durations = single_count(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
     traffic.duration_micros = request.latency_micros();
     traffic.request_sizes = single_count(size_bucket(request_bytes));
     traffic.response_sizes = single_count(size_bucket(response_bytes));
-    traffic
+    Traffic { request_bytes, response_bytes, ..traffic }
 }
 
 /// The bucket of a size. The numbers of the bounds in bytes are those of the durations in milliseconds.
@@ -183,6 +191,7 @@ fn responses(request: &AccessLogEntry) -> Option<Responses> {
         grpc_status: request.grpc_status.unwrap_or_default(),
         flags: request.response_flags.clone(),
         count: 1,
+        outcome: request.outcome,
     })
 }
 

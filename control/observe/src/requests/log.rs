@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use control::OpenStream;
 use futures_util::stream::{self, BoxStream};
-use proto::mesh::{AccessLogEntries, AccessLogEntry, TapConfig, TrafficPeer};
+use proto::mesh::{AccessLogEntries, AccessLogEntry, Outcome, TapConfig, TrafficPeer};
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 use types::SpiffeId;
 
 use crate::{
     Observer,
+    inferred::entry_outcome,
     report::{reporter_workload, truncated, without_local_cluster},
 };
 
@@ -77,7 +78,7 @@ impl Observer {
     }
 }
 
-/// The entry with the proxy's own identity taken from its certificate, and its strings truncated.
+/// The entry with the proxy's own identity taken from its certificate, its strings truncated, and an outcome.
 pub(super) fn sanitized(mut request: AccessLogEntry, reporter: &SpiffeId) -> AccessLogEntry {
     let source = &mut request.source;
     let destination = &mut request.destination;
@@ -104,6 +105,9 @@ pub(super) fn sanitized(mut request: AccessLogEntry, reporter: &SpiffeId) -> Acc
         if let Some((end, _)) = text.char_indices().nth(TEXT_LENGTH_MAX) {
             text.truncate(end);
         }
+    }
+    if request.outcome() == Outcome::Unknown {
+        request.set_outcome(entry_outcome(&request));
     }
     request
 }

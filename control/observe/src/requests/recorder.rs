@@ -14,7 +14,8 @@ use control::Caller;
 use control::OpenStream;
 use prost::Message;
 use proto::mesh::{
-    AccessLogEntry, Edge, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient,
+    AccessLogEntry, Edge, ObserveRequest, Outcome, RecordedRequestsRequest, Traffic, TrafficPeer,
+    observe_client::ObserveClient,
 };
 use tonic::Status;
 use types::SpiffeId;
@@ -183,27 +184,36 @@ impl FlightRecorder {
         self.reporters.values().flat_map(|reporter| &reporter.edges)
     }
 
-    /// Gives each edge with failures the reason of its last one in a time range. That of a denial is preferred.
+    /// Gives each edge the sources of its replies, and the reason of its last failure in a time range. That of a denial
+    /// is preferred.
     pub(crate) fn add_reasons(&self, edges: &mut [Edge], range: QueryRange) {
-        let denied = |edge: &Edge| {
-            edge.traffic.as_ref().is_some_and(|traffic| traffic.denied_requests + traffic.denied_connections > 0)
-        };
-        let has_failed = |edge: &Edge| {
-            denied(edge)
-                || edge.traffic.as_ref().is_some_and(|traffic| failures(traffic) + traffic.failed_connections > 0)
-        };
-        let mut failing = edges.iter_mut().filter(|edge| has_failed(edge)).peekable();
-        if failing.peek().is_none() {
+        let has_failed = |traffic: &Traffic| failures(traffic) + traffic.failed_connections > 0;
+        let needs_reason = |traffic: &Traffic| has_failed(traffic) || traffic.replies() > 0;
+        let mut edges = edges.iter_mut().filter(|edge| edge.traffic.as_ref().is_some_and(needs_reason)).peekable();
+        if edges.peek().is_none() {
             return;
         }
-        let mut recorded = HashMap::<_, Vec<_>>::new();
-        self.edges().for_each(|(key, requests)| recorded.entry(key).or_default().extend(&requests.failed));
         let times = micros(Duration::from_secs(range.from))..=micros(range.until);
-        for edge in failing {
-            let requests = recorded.get(&key(edge.source.as_ref(), edge.destination.as_ref(), edge.inbound));
-            let failed = requests.into_iter().flatten().copied();
-            let in_range = failed.filter(|request| request.time <= *times.end() && end(request) >= *times.start());
-            let last = in_range.max_by_key(|request| (denied(edge) && request.is_denied(), request.time));
+        let is_in_range = |request: &&AccessLogEntry| request.time <= *times.end() && end(request) >= *times.start();
+        let mut recorded = HashMap::<_, Vec<_>>::new();
+        self.edges().for_each(|(key, kept)| recorded.entry(key).or_default().extend(kept.all().filter(is_in_range)));
+        for edge in edges {
+            let key = key(edge.source.as_ref(), edge.destination.as_ref(), edge.inbound);
+            let Some((requests, traffic)) = recorded.get_mut(&key).zip(edge.traffic.as_ref()) else { continue };
+            requests.sort_by_key(|request| request.time);
+            let is_counted = |request: &&AccessLogEntry| match request.outcome() {
+                outcome if outcome.is_reply() => traffic.count(outcome) > 0,
+                _ => request.has_failed() && has_failed(traffic),
+            };
+            let counted = || requests.iter().copied().filter(is_counted);
+            let named = counted().filter(|request| !request.denial_source.is_empty());
+            edge.reply_sources =
+                named.map(|request| (request.outcome().key(), request.denial_source.clone())).collect();
+            // A limit, a login or a redirect that does its job is no failure.
+            let failed = counted().filter(|request| {
+                !matches!(request.outcome(), Outcome::Limited | Outcome::Unauthenticated | Outcome::Redirected)
+            });
+            let last = failed.max_by_key(|request| (request.is_denied(), !request.outcome().is_reply()));
             edge.reason = last.and_then(reason).unwrap_or_default();
         }
     }
@@ -232,8 +242,8 @@ impl FlightRecorder {
 fn redacted(request: &AccessLogEntry, now: i64) -> AccessLogEntry {
     let mut request = AccessLogEntry { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
     request.redact();
-    let AccessLogEntry { method, authority, path, details, route, request_id, .. } = &mut request;
-    for text in [method, authority, path, details, route, request_id] {
+    let AccessLogEntry { method, authority, path, details, denial_source, route, request_id, .. } = &mut request;
+    for text in [method, authority, path, details, denial_source, route, request_id] {
         *text = truncate(text);
     }
     request
@@ -302,8 +312,6 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::Traffic;
-
     use super::*;
 
     const NOW: Duration = Duration::from_hours(100);
@@ -376,11 +384,33 @@ mod tests {
     fn a_denied_edge_names_its_policy() {
         let mut recorder = FlightRecorder::new(1 << 20);
         let details = "rbac_access_denied_matched_policy[ns[bank]-policy[no-shop]-rule[0]]".to_owned();
-        let denied = AccessLogEntry { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
+        let mut denied = AccessLogEntry { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
+        denied.set_outcome(Outcome::Denied);
         recorder.add(&reporter("pay"), &denied, micros(NOW));
-        let traffic = Some(Traffic { denied_requests: 1, ..Traffic::default() });
+        let traffic = Some(Traffic { outcomes: [(Outcome::Denied.key(), 1)].into(), ..Traffic::default() });
         let mut edges = [Edge { inbound: true, destination: denied.destination, traffic, ..Edge::default() }];
         recorder.add_reasons(&mut edges, QueryRange { from: NOW.as_secs() - 60, until: NOW, step: 0 });
         assert_eq!(edges[0].reason, "denied by AuthorizationPolicy bank/no-shop");
+    }
+
+    #[test]
+    fn a_rate_limit_is_the_source_of_its_replies_and_no_reason_for_a_failure() {
+        let mut recorder = FlightRecorder::new(1 << 20);
+        let failed = AccessLogEntry { response_flags: "UH".into(), ..request("pay", 503, 0, Duration::from_secs(9)) };
+        let limited = AccessLogEntry {
+            outcome: Outcome::Limited.into(),
+            response_flags: "RL".into(),
+            denial_source: "RateLimit bank/api".into(),
+            ..request("pay", 429, 0, Duration::from_secs(5))
+        };
+        for request in [&failed, &limited] {
+            recorder.add(&reporter("shop"), request, micros(NOW));
+        }
+        let mut traffic = Traffic { server_errors: 1, ..Traffic::default() };
+        traffic.add_outcome(Outcome::Limited, 1);
+        let mut edges = [Edge { destination: failed.destination, traffic: Some(traffic), ..Edge::default() }];
+        recorder.add_reasons(&mut edges, QueryRange { from: NOW.as_secs() - 60, until: NOW, step: 0 });
+        assert_eq!(edges[0].reason, "no healthy upstream");
+        assert_eq!(edges[0].reply_sources, [(Outcome::Limited.key(), "RateLimit bank/api".to_owned())].into());
     }
 }
