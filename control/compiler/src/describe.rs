@@ -69,7 +69,7 @@ pub struct PortDescription {
     pub name: String,
     /// The port that callers use.
     pub number: u16,
-    /// The port's protocol, for example `HTTP`.
+    /// The port's protocol, for example `HTTP`. It is empty if proxies detect the protocol.
     pub protocol: String,
 }
 
@@ -93,7 +93,7 @@ pub struct SplitDescription {
     pub kind: String,
     /// Its namespace and name.
     pub resource: (String, String),
-    /// Its route label in the proxies' metrics. Empty unless it is an HTTP route of a `VirtualService`.
+    /// Its route label in the proxies' metrics. Empty for a TCP route.
     pub label: String,
     /// Which requests it matches, for example `all requests` or `header end-user is jason`.
     pub matches: String,
@@ -295,7 +295,8 @@ fn service(host: &Host, compiled: &CompiledMesh) -> ServiceDescription {
 
 fn protocol(protocol: Protocol) -> &'static str {
     match protocol {
-        Protocol::Http | Protocol::Unknown => "HTTP",
+        Protocol::Unknown => "",
+        Protocol::Http => "HTTP",
         Protocol::Http2 => "HTTP/2",
         Protocol::Grpc | Protocol::GrpcWeb => "gRPC",
         Protocol::Tcp => "TCP",

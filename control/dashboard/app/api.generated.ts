@@ -6,17 +6,17 @@
  */
 export type TrafficStats = { requestsPerSecond: number,
 /**
- * Percent of requests without a response, with a server error or denied, and of refused TCP connections.
+ * Percent of requests without a response or with a server error, and of refused TCP connections.
  */
 errorPercent: number,
 /**
- * Percent of other requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
+ * Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
  */
 clientErrorPercent: number,
 /**
- * Percent of requests and connections that the destination's proxy has denied.
+ * Requests and connections that a proxy has replied to. They count in no other rate or percentage.
  */
-deniedPercent: number,
+repliesPerSecond: number,
 /**
  * Percent of attempts that have failed, whether or not a retry has followed.
  */
@@ -243,13 +243,26 @@ stats: TrafficStats, };
 
 export type GraphEdge = { from: string, to: string,
 /**
- * null: no connection was made.
+ * null: the destination has answered nothing.
  */
 mutualTls: boolean | null, health: Health,
 /**
  * Why the health is not "healthy".
  */
-reason: string | null, slow: boolean, stats: TrafficStats, };
+reason: string | null, slow: boolean, stats: TrafficStats, replies: Array<Reply>, };
+
+/**
+ * The calls of an edge that a proxy has replied to for one reason, in place of the destination.
+ */
+export type Reply = {
+/**
+ * For example "denied", "limited" or "redirected".
+ */
+outcome: string,
+/**
+ * Percent of all requests and connections.
+ */
+percent: number, };
 
 /**
  * `GET /v1/mesh/services?seconds=60`
@@ -301,7 +314,7 @@ isService: boolean, mutualTls: boolean | null, health: Health,
 /**
  * Why the health is not "healthy".
  */
-reason: string | null, slow: boolean, stats: TrafficStats, };
+reason: string | null, slow: boolean, stats: TrafficStats, replies: Array<Reply>, };
 
 /**
  * One route that forwards requests to this service: the configured weights, and the observed shares.
@@ -437,6 +450,10 @@ export type TappedRequest = { time: number, source: string, destination: string,
  * 0 without a response.
  */
 responseCode: number, grpcStatus?: number, responseFlags: string,
+/**
+ * For example "answered", "limited" or `connect_refused`.
+ */
+outcome: string,
 /**
  * Why a proxy rejected it, for example the policy.
  */

@@ -16,7 +16,7 @@ const call = (from, to, rate, p50, more) => ({ from: node(from), to: node(to), r
 const slow = (p50) => ({ fault: { p50, slow: true, reason: `p50 is ${p50} ms, usually ${p50 - 700} ms` } });
 const failing = (errors, why) => ({ fault: { errors, why, reason: `${errors} % of requests fail: ${why}` } });
 const DENIAL = "no ALLOW rule matches, of stock/inventory";
-const denied = { fault: { clientErrors: 100, denied: 100, why: DENIAL, reason: `100 % are denied: ${DENIAL}` } };
+const denied = { fault: { denied: 100, why: DENIAL, reason: `100 % are denied: ${DENIAL}` } };
 
 /** The services that the incidents are about. */
 function core() {

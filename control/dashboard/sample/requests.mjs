@@ -25,6 +25,7 @@ function request(mesh, call, time, hasFailed) {
     path: call.grpc ?? `/${name}/${Math.floor(jitter * 90)}`,
     responseCode: hasFailed ? (denied ? 403 : 503) : 200,
     responseFlags: hasFailed && !denied ? "UH" : "-",
+    outcome: hasFailed ? (denied ? "denied" : "no_endpoint") : "answered",
     details: hasFailed ? why : undefined,
     durationMs: p50 * (1 + jitter / 3),
     route: "default",

@@ -18,7 +18,7 @@ export function stats(calls, time) {
     requestsPerSecond: rate,
     errorPercent: mean("errors"),
     clientErrorPercent: mean("clientErrors"),
-    deniedPercent: mean("denied"),
+    repliesPerSecond: (rate * mean("denied")) / 100,
     failedAttemptPercent: Math.min(100, mean("errors") * 1.2),
     activeRequests: Math.ceil((rate * mean("p50")) / 1000),
     hungRequests: 0,
@@ -38,7 +38,16 @@ export function health(calls, time) {
   return { health: fault.slow ? "degraded" : "failing", slow: !!fault.slow, reason: fault.reason };
 }
 
-export const measured = (calls, time) => ({ stats: stats(calls, time), ...health(calls, time) });
+function replies(calls, time) {
+  const { repliesPerSecond, requestsPerSecond } = stats(calls, time);
+  return repliesPerSecond > 0 ? [{ outcome: "denied", percent: (100 * repliesPerSecond) / requestsPerSecond }] : [];
+}
+
+export const measured = (calls, time) => ({
+  stats: stats(calls, time),
+  replies: replies(calls, time),
+  ...health(calls, time),
+});
 
 export function series(calls, until, seconds) {
   const stepSeconds = Math.max(5, Math.ceil(seconds / 900) * 5);

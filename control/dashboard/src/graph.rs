@@ -27,6 +27,7 @@ use crate::{
     json::ApiQuery,
     parameters::{Parameters, TimeParameters},
     responses::{Alerts, Graph, GraphEdge, GraphNode, Problem, TrafficStats},
+    stats::replies,
 };
 
 /// Maximum number of nodes of a graph.
@@ -239,6 +240,7 @@ impl Drawing {
             slow: status.is_slow(),
             reason: status.reason,
             stats: TrafficStats::new(&edge.traffic, seconds),
+            replies: replies(&edge.traffic),
         });
         (nodes.collect(), edges.collect())
     }

@@ -18,12 +18,12 @@ use serde::Serialize;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TrafficStats {
     pub(crate) requests_per_second: f64,
-    /// Percent of requests without a response, with a server error or denied, and of refused TCP connections.
+    /// Percent of requests without a response or with a server error, and of refused TCP connections.
     pub(crate) error_percent: f64,
-    /// Percent of other requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
+    /// Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
     pub(crate) client_error_percent: f64,
-    /// Percent of requests and connections that the destination's proxy has denied.
-    pub(crate) denied_percent: f64,
+    /// Requests and connections that a proxy has replied to. They count in no other rate or percentage.
+    pub(crate) replies_per_second: f64,
     /// Percent of attempts that have failed, whether or not a retry has followed.
     pub(crate) failed_attempt_percent: f64,
     /// The peaks in the time range. A request is hung if it has had no response for five seconds.
@@ -170,13 +170,24 @@ pub(crate) struct GraphNode {
 pub(crate) struct GraphEdge {
     pub(crate) from: String,
     pub(crate) to: String,
-    /// null: no connection was made.
+    /// null: the destination has answered nothing.
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
     /// Why the health is not "healthy".
     pub(crate) reason: Option<String>,
     pub(crate) slow: bool,
     pub(crate) stats: TrafficStats,
+    pub(crate) replies: Vec<Reply>,
+}
+
+/// The calls of an edge that a proxy has replied to for one reason, in place of the destination.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Reply {
+    /// For example "denied", "limited" or "redirected".
+    pub(crate) outcome: String,
+    /// Percent of all requests and connections.
+    pub(crate) percent: f64,
 }
 
 /// `GET /v1/mesh/services?seconds=60`
@@ -290,6 +301,7 @@ pub(crate) struct Neighbour {
     pub(crate) reason: Option<String>,
     pub(crate) slow: bool,
     pub(crate) stats: TrafficStats,
+    pub(crate) replies: Vec<Reply>,
 }
 
 /// One route that forwards requests to this service: the configured weights, and the observed shares.
@@ -511,6 +523,8 @@ pub(crate) struct TappedRequest {
     #[cfg_attr(test, ts(optional))]
     pub(crate) grpc_status: Option<u32>,
     pub(crate) response_flags: String,
+    /// For example "answered", "limited" or `connect_refused`.
+    pub(crate) outcome: String,
     /// Why a proxy rejected it, for example the policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
@@ -734,6 +748,7 @@ mod tests {
             declaration::<NodeKind>(),
             declaration::<GraphNode>(),
             declaration::<GraphEdge>(),
+            declaration::<Reply>(),
             declaration::<Services>(),
             declaration::<ServiceSummary>(),
             declaration::<Service>(),

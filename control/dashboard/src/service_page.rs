@@ -27,6 +27,7 @@ use crate::{
     },
     series::{series, steps},
     split::splits,
+    stats::replies,
     telemetry,
 };
 
@@ -107,7 +108,12 @@ impl DashboardState {
             ..ObserveRequest::default()
         };
         let (in_steps, steps) = steps(request(charts, false));
-        let of_routes = ObserveRequest { step_seconds: in_steps.step_seconds, ..request(tables, true) };
+        let mut of_routes = ObserveRequest { step_seconds: in_steps.step_seconds, ..request(tables, true) };
+        let configured = self.description.splits(&host);
+        // The share of this service depends on the requests that its routes send to other services.
+        if configured.iter().flat_map(|split| &split.destinations).any(|to| to.host != host) {
+            of_routes.service.clear();
+        }
         let (history, by_route) = tokio::try_join!(
             self.observer.traffic_of(visible, in_steps),
             self.observer.traffic_of(visible, of_routes)
@@ -135,7 +141,7 @@ impl DashboardState {
         }
         let mut service = Service {
             summary: summary(health, view.traffic.seconds),
-            ports: described.map(ports).unwrap_or_default(),
+            ports: described.map(|service| ports(service, history.edges.iter().filter(is_served))).unwrap_or_default(),
             series: series(history.edges.iter().filter(is_served), steps),
             callers: neighbours(&view, inbound, |caller| view.diagnosis.edge(caller, &node)),
             callees: neighbours(&view, outbound, |callee| view.diagnosis.edge(&node, callee)),
@@ -143,7 +149,7 @@ impl DashboardState {
             routes,
             grpc_methods,
             statuses,
-            splits: splits(&self.description.splits(&host), &host, &history, &by_route.edges),
+            splits: splits(&configured, &host, &history, &by_route.edges),
             resources: self.resources(&host),
             instances: instances(&view, name, &host),
             objectives: telemetry::objectives(&self.observer, visible, Some(&host)).await,
@@ -191,11 +197,24 @@ fn statuses(traffic: &Traffic) -> Vec<StatusCount> {
     http.chain(grpc).map(|(status, requests)| StatusCount { status, requests: *requests }).collect()
 }
 
-fn ports(service: &ServiceDescription) -> Vec<Port> {
+/// The ports, each with its declared or its observed protocol.
+///
+/// An edge does not name its port. So a protocol counts as observed only if no other port can explain it.
+fn ports<'a>(service: &ServiceDescription, received: impl Iterator<Item = &'a Edge>) -> Vec<Port> {
+    let traffic = sum(received.filter_map(|edge| edge.traffic.as_ref()));
+    let count = |protocol: &str| service.ports.iter().filter(|port| port.protocol == protocol).count();
+    let has_http = traffic.succeeded + traffic.client_errors > 0 && count("") + count("TCP") == service.ports.len();
+    let has_tcp = (traffic.tcp_sent_bytes > 0 || traffic.open_connections > 0) && count("TCP") == 0;
+    let observed = match (count(""), has_http, has_tcp) {
+        (1, true, false) if traffic.grpc_statuses.is_empty() => "HTTP",
+        (1, true, false) => "gRPC",
+        (1, false, true) => "TCP",
+        _ => "",
+    };
     let port = |port: &compiler::PortDescription| Port {
         name: port.name.clone(),
         number: port.number,
-        protocol: port.protocol.clone(),
+        protocol: if port.protocol.is_empty() { observed.to_owned() } else { port.protocol.clone() },
     };
     service.ports.iter().map(port).collect()
 }
@@ -217,6 +236,7 @@ fn neighbours<'a>(
         slow: health(&node_key).is_slow(),
         reason: health(&node_key).reason,
         stats: TrafficStats::new(&edge.traffic, view.traffic.seconds),
+        replies: replies(&edge.traffic),
     };
     merged.into_iter().map(neighbour).collect()
 }
@@ -292,5 +312,29 @@ fn endpoint_state(
     match matching.next() {
         Some(unhealthy) => (InstanceState::Unhealthy, Some(unhealthy.reason.clone())),
         None => (InstanceState::Serving, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_without_a_declared_protocol_shows_the_observed_one() {
+        let cases: [(&[&str], u64, u64, &[&str]); 5] = [
+            (&[""], 0, 900, &["TCP"]),
+            (&[""], 7, 0, &["HTTP"]),
+            (&[""], 0, 0, &[""]),
+            (&["", "HTTP"], 7, 900, &["TCP", "HTTP"]),
+            (&["", ""], 7, 0, &["", ""]),
+        ];
+        for (declared, succeeded, tcp_sent_bytes, expected) in cases {
+            let port =
+                |protocol: &&str| compiler::PortDescription { protocol: (*protocol).into(), ..Default::default() };
+            let service = ServiceDescription { ports: declared.iter().map(port).collect(), ..Default::default() };
+            let traffic = Some(Traffic { succeeded, tcp_sent_bytes, ..Traffic::default() });
+            let found = ports(&service, [Edge { traffic, ..Edge::default() }].iter());
+            assert_eq!(found.iter().map(|port| port.protocol.as_str()).collect::<Vec<_>>(), expected, "{declared:?}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use compiler::{DestinationDescription, SplitDescription};
 use observe::counts::requests;
-use proto::mesh::{Edge, TrafficResponse};
+use proto::mesh::{Edge, Outcome, Traffic, TrafficPeer, TrafficResponse};
 
 use crate::responses::{Split, SplitDestination};
 
@@ -11,7 +11,8 @@ use crate::responses::{Split, SplitDestination};
 const WINDOWS: [i64; 3] = [10, 30, 60];
 const REQUESTS_MIN: u64 = 20;
 
-/// The routes to a service. `history`: its traffic in steps, and `by_route` the same for each route.
+/// The routes to a service. `history`: its traffic in steps, and `by_route` the same for each route. That
+/// includes the other services of a route.
 pub(crate) fn splits(
     configured: &[SplitDescription],
     host: &str,
@@ -23,19 +24,22 @@ pub(crate) fn splits(
     let split = |(index, split): (usize, &SplitDescription)| {
         let is_exact = is_labelled && !split.label.is_empty();
         let edges = if is_exact { by_route } else { &history.edges };
-        let observed = ObservedSplit::latest(host, edges.iter().filter(|edge| !is_exact || edge.route == split.label));
+        let is_to_host = |edge: &Edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host);
+        let is_of_route = |edge: &&Edge| if is_exact { edge.route == split.label } else { is_to_host(edge) };
+        let observed = ObservedSplit::latest(&edges.iter().filter(is_of_route).collect::<Vec<_>>());
         let others = configured.iter().enumerate().filter(|(other, _)| *other != index && !is_exact);
         let others: Vec<_> = others.flat_map(|(_, split)| &split.destinations).collect();
         let own = &split.destinations;
         // Traffic to a destination of several routes cannot be attributed to one of them.
         let is_shared = own.iter().any(|one| others.iter().any(|other| is_same(one, other)));
-        let counts: Vec<_> = own.iter().map(|one| observed.requests(one, host)).collect();
+        let is_known = !is_shared && (is_exact || own.iter().all(|one| one.host == host));
+        let counts: Vec<_> = own.iter().map(|one| observed.requests(one)).collect();
         // Without another route, requests that go elsewhere count, too.
-        let all = if others.is_empty() { observed.all() } else { counts.iter().flatten().sum() };
-        let destination = |(one, count): (&DestinationDescription, &Option<u64>)| SplitDestination {
+        let all = if others.is_empty() { observed.all() } else { counts.iter().sum() };
+        let destination = |(one, count): (&DestinationDescription, &u64)| SplitDestination {
             name: name(one),
             configured_percent: one.percent,
-            observed_percent: count.filter(|_| !is_shared && all > 0).map(|count| percent(count, all)),
+            observed_percent: (is_known && all > 0).then(|| percent(*count, all)),
         };
         Split {
             kind: split.kind.clone(),
@@ -64,25 +68,24 @@ fn percent(count: u64, all: u64) -> f64 {
     (1000.0 * count as f64 / all as f64).round() / 10.0
 }
 
-/// Requests by version.
-struct ObservedSplit(Vec<(String, u64)>);
+/// Requests by destination.
+struct ObservedSplit(Vec<(TrafficPeer, u64)>);
 
 impl ObservedSplit {
-    fn latest<'a>(host: &str, edges: impl Iterator<Item = &'a Edge>) -> Self {
-        let received =
-            |edge: &&Edge| edge.destination.as_ref().is_some_and(|traffic_peer| traffic_peer.service == host);
-        let edges: Vec<_> = edges.filter(received).collect();
+    fn latest(edges: &[&Edge]) -> Self {
         let end = edges.iter().filter_map(|edge| Some(edge.steps.last()?.start)).max().unwrap_or_default();
-        let mut windows = WINDOWS.into_iter().map(|window| Self::since(end - window, &edges));
+        let mut windows = WINDOWS.into_iter().map(|window| Self::since(end - window, edges));
         let enough = windows.find(|observed| observed.all() >= REQUESTS_MIN);
-        enough.unwrap_or_else(|| Self::since(end - WINDOWS[WINDOWS.len() - 1], &edges))
+        enough.unwrap_or_else(|| Self::since(end - WINDOWS[WINDOWS.len() - 1], edges))
     }
 
     fn since(start: i64, edges: &[&Edge]) -> Self {
         let count = |edge: &&Edge| {
             let steps = edge.steps.iter().filter(|step| step.start > start);
-            let count = steps.filter_map(|step| step.traffic.as_ref()).map(requests).sum();
-            (edge.destination.as_ref().map(|traffic_peer| traffic_peer.version.clone()).unwrap_or_default(), count)
+            // The share of a missing subset is lost, and the page says so.
+            let routed = |traffic: &Traffic| requests(traffic) + traffic.count(Outcome::NoRoute);
+            let count = steps.filter_map(|step| step.traffic.as_ref()).map(routed).sum();
+            (edge.destination.clone().unwrap_or_default(), count)
         };
         Self(edges.iter().map(count).collect())
     }
@@ -91,17 +94,16 @@ impl ObservedSplit {
         self.0.iter().map(|(_, count)| count).sum()
     }
 
-    /// `None` for another service, whose traffic is not known here.
-    fn requests(&self, destination: &DestinationDescription, host: &str) -> Option<u64> {
-        let is_selected = |version: &str| destination.version.is_empty() || version == destination.version;
-        let selected = self.0.iter().filter(|(version, _)| is_selected(version)).map(|(_, count)| count);
-        (destination.host == host).then(|| selected.sum())
+    fn requests(&self, to: &DestinationDescription) -> u64 {
+        let is_selected =
+            |callee: &TrafficPeer| callee.service == to.host && (to.version.is_empty() || callee.version == to.version);
+        self.0.iter().filter(|(callee, _)| is_selected(callee)).map(|(_, count)| count).sum()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Step, Traffic, TrafficPeer};
+    use proto::mesh::Step;
 
     use super::*;
 
@@ -146,6 +148,16 @@ mod tests {
         let by_route = [Edge { route: "first".to_owned(), ..observed("v1", &[(100, 90)]) }];
         let found = splits(&["first", "second"].map(labelled), "reviews.a.svc", &TrafficResponse::default(), &by_route);
         assert!(found.iter().map(|split| split.destinations[0].observed_percent).eq([Some(100.0), None]));
+    }
+
+    #[test]
+    fn a_route_to_two_services_shows_the_share_of_each() {
+        let other = DestinationDescription { host: "next.a.svc".to_owned(), ..to("", 25.0) };
+        let configured = [SplitDescription { label: "a.web.0".to_owned(), ..route(vec![to("", 75.0), other]) }];
+        let mut by_route = [70, 30].map(|count| Edge { route: "a.web.0".to_owned(), ..observed("", &[(100, count)]) });
+        by_route[1].destination.get_or_insert_default().service = "next.a.svc".to_owned();
+        let found = splits(&configured, "reviews.a.svc", &TrafficResponse::default(), &by_route);
+        assert!(found[0].destinations.iter().map(|one| one.observed_percent).eq([Some(70.0), Some(30.0)]));
     }
 
     #[test]

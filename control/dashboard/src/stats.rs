@@ -1,11 +1,11 @@
 //! The rates, error ratios and latencies that the pages show for a sum of traffic.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use observe::counts::{error_percent, failures, number, percent, quantile, requests, rounded};
 use proto::mesh::Traffic;
 
-use crate::responses::TrafficStats;
+use crate::responses::{Reply, TrafficStats};
 
 impl TrafficStats {
     /// `seconds`: the length of the time range.
@@ -18,8 +18,8 @@ impl TrafficStats {
         Self {
             requests_per_second: rate(all),
             error_percent: error_percent(traffic).map_or(0.0, rounded),
-            client_error_percent: percent(traffic.client_errors.saturating_sub(traffic.denied_requests), all),
-            denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
+            client_error_percent: percent(traffic.client_errors, all),
+            replies_per_second: rate(traffic.replies()),
             failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
             active_requests: traffic.active_requests,
             hung_requests: traffic.hung_requests,
@@ -31,6 +31,14 @@ impl TrafficStats {
             response_bytes_per_second: rate(traffic.response_bytes.saturating_add(traffic.tcp_sent_bytes)),
         }
     }
+}
+
+/// The replies of the mesh on an edge, the most frequent first.
+pub(crate) fn replies(traffic: &Traffic) -> Vec<Reply> {
+    let all = requests(traffic) + traffic.connections + traffic.replies();
+    let mut counts: Vec<_> = traffic.replies_by_outcome().collect();
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.into_iter().map(|(outcome, count)| Reply { outcome: outcome.name(), percent: percent(count, all) }).collect()
 }
 
 pub(crate) fn milliseconds(span: Duration) -> f64 {

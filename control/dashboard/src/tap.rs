@@ -125,6 +125,7 @@ fn event(request: AccessLogEntry) -> Event {
 fn tapped(request: AccessLogEntry) -> TappedRequest {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     TappedRequest {
+        outcome: request.outcome().name(),
         time: request.time as f64 / 1e6,
         source: name(request.source),
         destination: name(request.destination),

@@ -65,8 +65,8 @@ fn called_hosts(routes: &Routes) -> impl Iterator<Item = &str> {
 /// Describes the routes with a backend that the resource `id` names. So a delegate and a canary are described by
 /// themselves.
 fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
-    let split = |index: Option<usize>, matches, backends| SplitDescription {
-        label: index.map(|index| route_label(&id.to_string(), index)).unwrap_or_default(),
+    let split = |label, matches, backends| SplitDescription {
+        label,
         kind: id.kind.name().to_owned(),
         resource: (id.namespace.clone(), id.name.clone()),
         matches,
@@ -76,10 +76,11 @@ fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
         route.backends().iter().filter_map(Backend::destination).any(|to| is_from(&to.source, id))
     });
     let http = http.map(|(position, route)| {
-        split(route.index, any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
+        let label = route.index.map_or_else(|| route.name.clone(), |index| route_label(&id.to_string(), index));
+        split(label, any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
     });
     let tcp = routes.tcp.iter().enumerate().map(|(position, route)| {
-        split(None, any_of(route.matches.iter().map(tcp_match), "connections", position), &route.backends[..])
+        split(String::new(), any_of(route.matches.iter().map(tcp_match), "connections", position), &route.backends[..])
     });
     http.chain(tcp).collect()
 }

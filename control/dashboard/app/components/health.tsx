@@ -1,5 +1,5 @@
 // Health, by colour, shape and word.
-import type { Health, TrafficStats } from "../api.generated";
+import type { Health, Reply, TrafficStats } from "../api.generated";
 import { milliseconds, percent, rate, short } from "../format";
 import { Icon } from "./icons";
 
@@ -72,11 +72,21 @@ export const hasTraffic = (stats: TrafficStats) =>
 /** What goes wrong, as a short string; undefined if nothing does. */
 export function failures(stats: TrafficStats): string | undefined {
   if (stats.hungRequests > 0) return `${stats.hungRequests} hung`;
-  if (stats.deniedPercent > 0 && stats.deniedPercent >= stats.errorPercent)
-    return `${percent(stats.deniedPercent)} denied`;
   if (stats.errorPercent > 0) return `${percent(stats.errorPercent)} fail`;
   if (stats.clientErrorPercent > 0) return `${percent(stats.clientErrorPercent)} rejected`;
   return undefined;
+}
+
+/** An outcome in words, such as "connect refused". */
+export const outcomeText = (outcome: string) => outcome.replaceAll("_", " ");
+
+/** For example "83 % limited". */
+export const replyText = (reply: Reply) => `${percent(reply.percent)} ${outcomeText(reply.outcome)}`;
+
+/** What is most notable about an edge: its most frequent reply of the mesh, its failures, or else its latency. */
+export function edgeSummary({ stats, replies: [reply] }: { stats: TrafficStats; replies: Reply[] }) {
+  if (reply && stats.hungRequests === 0 && reply.percent >= stats.errorPercent) return replyText(reply);
+  return failures(stats) ?? p99(stats);
 }
 
 /** The p99 latency; undefined without requests. */

@@ -149,9 +149,11 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
     };
   });
   const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
-  // A request in flight has no version yet. Its edge to the service is meaningless, unless it has hung requests.
-  const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
+  // A request in flight has no version yet. Its edge to the service is meaningless, unless it has hung requests
+  // or replies of the mesh.
+  const isEmpty = ({ to, toRow, data: { stats, replies } }: Edge) =>
     toRow < 0 &&
+    replies.length === 0 &&
     cards.get(to)!.versions.length > 0 &&
     stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.hungRequests === 0;
   return edges.filter((edge) => isDrawn(edge) && !isEmpty(edge)).sort((a, b) => compare(a.id, b.id));

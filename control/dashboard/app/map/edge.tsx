@@ -1,6 +1,6 @@
 // An edge of the service graph: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
-import { accessibleText, failures, hasTraffic, Lock, p99, tone, traffic } from "../components/health";
+import { accessibleText, edgeSummary, hasTraffic, Lock, replyText, tone, traffic } from "../components/health";
 import type { Drawing, Edge } from "./cards";
 import type { Rectangle, Route } from "./layout";
 import { line } from "./lines";
@@ -22,7 +22,9 @@ function calls({ from, fromRow, to, toRow }: Edge, { cards }: Drawing): string {
 }
 
 const tooltip = (edge: Edge, drawing: Drawing) =>
-  [calls(edge, drawing) + accessibleText(edge.data.stats), edge.data.reason].filter(Boolean).join("\n");
+  [calls(edge, drawing) + accessibleText(edge.data.stats), ...edge.data.replies.map(replyText), edge.data.reason]
+    .filter(Boolean)
+    .join("\n");
 
 export function EdgeLine({ edge, drawing, route, emphasis }: Properties & { route: Route }) {
   const { path, arrow } = useMemo(() => line(route), [route]);
@@ -62,7 +64,7 @@ export function EdgeLabel({ edge, drawing, at, emphasis, view }: Properties & { 
         <span>
           <Lock mutualTls={mutualTls} /> {traffic(stats)}
         </span>
-        <small>{failures(stats) ?? p99(stats)}</small>
+        <small>{edgeSummary(edge.data)}</small>
       </button>
     </div>
   );

@@ -3,13 +3,13 @@ import { useEffect, useRef } from "preact/hooks";
 import type { Graph, GraphEdge, GraphNode, TrafficStats } from "../api.generated";
 import { Command } from "../components/command";
 import {
-  failures,
+  edgeSummary,
   HealthMark,
   HealthPill,
   hasTraffic,
   isUnhealthy,
   Lock,
-  p99,
+  replyText,
   tone,
   traffic,
 } from "../components/health";
@@ -112,9 +112,9 @@ function NodeDetails({ node, graph, nodes, time }: { node: GraphNode; graph: Gra
   );
 }
 
-function connection({ mutualTls, stats }: GraphEdge): string {
+function connection({ mutualTls, stats }: GraphEdge, caller?: GraphNode): string {
   if (mutualTls !== null) return mutualTls ? "over mutual TLS" : "without mutual TLS";
-  return hasTraffic(stats) ? "from a client without a sidecar" : "no connection was made";
+  return caller?.kind === "client" && hasTraffic(stats) ? "from a client without a sidecar" : "no call was answered";
 }
 
 function EdgeDetails({ edge, nodes, time }: { edge: GraphEdge; nodes: Nodes; time: string }) {
@@ -125,8 +125,9 @@ function EdgeDetails({ edge, nodes, time }: { edge: GraphEdge; nodes: Nodes; tim
       <h2>
         {title(nodes.get(edge.from), nodes)} <Icon name="arrow" /> {title(callee, nodes)}
       </h2>
-      <p class="soft">{connection(edge)}</p>
+      <p class="soft">{connection(edge, nodes.get(edge.from))}</p>
       <Reason of={edge} />
+      {edge.replies.length > 0 && <p>Replies of the mesh: {edge.replies.map(replyText).join(", ")}</p>}
       {service && <PageLinks service={service} of={edge} />}
       <MetricList stats={edge.stats} time={time} />
     </>
@@ -169,7 +170,7 @@ function MetricList({ stats, time }: { stats: TrafficStats; time: string }) {
     ["Response throughput", `${size(stats.responseBytesPerSecond)}/s`],
   ];
   const rare: [number, string, string, string?][] = [
-    [stats.deniedPercent, "Denied", percent(stats.deniedPercent), "bad"],
+    [stats.repliesPerSecond, "Replies of the mesh", rate(stats.repliesPerSecond)],
     [stats.failedAttemptPercent, "Failed attempts", percent(stats.failedAttemptPercent), "warn"],
     [stats.hungRequests, "Hung requests, peak", String(stats.hungRequests), "bad"],
     [stats.connectionsPerSecond, "New TCP connections", rate(stats.connectionsPerSecond)],
@@ -215,9 +216,7 @@ function Calls({ title: heading, edges, other, nodes }: CallsProperties) {
               <span>{title(nodes.get(edge[other]), nodes)}</span>
               {ownVersion(edge) && <small class="soft">{ownVersion(edge)}</small>}
               <Lock mutualTls={edge.mutualTls} />
-              <small class="figures">
-                {[traffic(edge.stats), failures(edge.stats) ?? p99(edge.stats)].filter(Boolean).join(" · ")}
-              </small>
+              <small class="figures">{[traffic(edge.stats), edgeSummary(edge)].filter(Boolean).join(" · ")}</small>
               {edge.reason && <small class="why">{edge.reason}</small>}
             </button>
           </li>

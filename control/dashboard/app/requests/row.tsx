@@ -1,6 +1,7 @@
 // One request of the tap or the flight recorder. It opens to its details and its trace.
 import { useState } from "preact/hooks";
 import type { TappedRequest } from "../api.generated";
+import { outcomeText } from "../components/health";
 import { milliseconds, moment, timeWithSeconds } from "../format";
 import { requestLink } from "../route";
 import { Waterfall } from "./waterfall";
@@ -18,15 +19,14 @@ export function RequestRow({ request, service, hidesTrace = false }: Properties)
   const [isOpen, setOpen] = useState(false);
   const id = request.traceId ?? request.requestId;
   const { responseCode: code, grpcStatus = 0 } = request;
-  const tone = code === 0 || code >= 500 || grpcStatus > 0 ? "bad" : code >= 400 ? "warn" : "ok";
+  const isCut = code === 0 && request.outcome !== "answered";
+  const tone = isCut || code >= 500 || grpcStatus > 0 ? "bad" : code >= 400 ? "warn" : "ok";
   return (
     <details onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
         <span class="soft">{timeWithSeconds(request.time)}</span>
-        <b class={tone}>{code || "none"}</b>
-        <span class="path">
-          {request.method} {request.path}
-        </span>
+        <b class={tone}>{code || (request.method ? "–" : "TCP")}</b>
+        <span class="path">{request.method ? `${request.method} ${request.path}` : outcomeText(request.outcome)}</span>
         <span class="duration">{milliseconds(request.durationMs)}</span>
         <span class="between">
           <span class="soft">
@@ -57,6 +57,7 @@ function fields(request: TappedRequest): [string, string][] {
   const all: [string, string | undefined][] = [
     ["Time", moment(request.time)],
     ["Call", `${request.source} → ${request.destination}`],
+    ["Outcome", outcomeText(request.outcome)],
     ["Reason", request.details],
     ["Flags", request.responseFlags.replace(/^-$/, "")],
     ["gRPC status", request.grpcStatus?.toString()],

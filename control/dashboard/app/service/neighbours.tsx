@@ -1,5 +1,5 @@
 import type { Neighbour, Service } from "../api.generated";
-import { HealthMark, Lock } from "../components/health";
+import { HealthMark, Lock, replyText } from "../components/health";
 import { Heading } from "../components/range_picker";
 import { statsColumns } from "../components/stats_columns";
 import { type Column, Table } from "../components/table";
@@ -14,6 +14,7 @@ const columns = (title: string): Column<Neighbour>[] => [
         {one.isService ? <a href={serviceLink(one.namespace, one.name)}>{one.name}</a> : one.name}{" "}
         <span class="soft">{one.namespace}</span> <Lock mutualTls={one.mutualTls} />
         {one.reason && <small class="why">{one.reason}</small>}
+        {one.replies.length > 0 && <small class="why">{one.replies.map(replyText).join(", ")}</small>}
       </>
     ),
     order: (one) => one.name,

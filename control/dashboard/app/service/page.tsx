@@ -68,7 +68,7 @@ export function ExternalPage({ name }: { name: string }) {
 }
 
 function Title({ service }: { service: Service }) {
-  const ports = service.ports.map((port) => `${port.number} ${port.protocol}`);
+  const ports = service.ports.map((port) => `${port.number} ${port.protocol}`.trim());
   const facts = service.isGateway
     ? ["A gateway, with the requests that it forwards"]
     : [service.host, ...ports, plural(service.endpoints, "endpoint")];
