@@ -13,8 +13,8 @@ use crate::{
 pub use proto::mesh::{
     AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, CreateSilenceRequest,
     DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry,
-    HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Problem,
-    ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName,
+    HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Outcome,
+    Problem, ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName,
     RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState,
     ServicesResponse, SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic,
     TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, io::Write, time::Duration};
 
-use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
+use client::mesh::{Outcome, Traffic, TrafficPeer, TrafficResponse};
 use observe::counts;
 use serde::Serialize;
 use types::rounded_duration;
@@ -75,9 +75,31 @@ struct Row {
     seconds: f64,
     /// Why the last request or connection has failed.
     reason: String,
+    /// The resource behind each kind of reply of the mesh, by the key of its outcome.
+    reply_sources: BTreeMap<u64, String>,
 }
 
 impl Row {
+    fn replies(&self) -> Vec<ReplyDocument> {
+        let reply = |(outcome, count): (Outcome, u64)| ReplyDocument {
+            outcome: outcome.name(),
+            count,
+            source: self.reply_sources.get(&outcome.key()).cloned(),
+        };
+        self.traffic.replies_by_outcome().map(reply).collect()
+    }
+
+    /// What the columns do not show, each for a line below the table.
+    fn notes(&self) -> impl Iterator<Item = String> {
+        let replies = self.replies().into_iter().map(|ReplyDocument { outcome, count, source }| {
+            let source = source.map(|source| format!(" ({source})")).unwrap_or_default();
+            format!("replies of the mesh: {count} {}{source}", outcome.replace('_', " "))
+        });
+        let hung = Some(self.traffic.hung_requests).filter(|count| *count > 0);
+        let reason = Some(self.reason.clone()).filter(|reason| !reason.is_empty());
+        reason.into_iter().chain(replies).chain(hung.map(|count| format!("hung requests: {count}")))
+    }
+
     fn requests(&self) -> u64 {
         counts::requests(&self.traffic)
     }
@@ -103,7 +125,7 @@ impl Row {
     }
 }
 
-/// Source, destination, and the TLS mode: `mutual`, `none`, or `-` if no connection was made.
+/// Source, destination, and the TLS mode: `mutual`, `none`, or `-` if the destination has answered nothing.
 type EdgeKey = (String, String, &'static str);
 
 fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
@@ -115,12 +137,13 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
         let destination = peer(&edge.destination);
         let tls = match edge.mutual_tls {
             true => "mutual",
-            false if counts::was_connected(traffic) => "none",
+            false if counts::has_answers(traffic) => "none",
             false => "-",
         };
         let row = rows.entry((caller(&source), callee(&destination), tls)).or_default();
         row.traffic.add(traffic);
         row.seconds = response.seconds;
+        row.reply_sources.extend(edge.reply_sources.clone());
         // Only the destination's proxy knows the policy.
         if !edge.reason.is_empty() && (edge.inbound || row.reason.is_empty()) {
             row.reason.clone_from(&edge.reason);
@@ -158,9 +181,7 @@ fn print_table(
         let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
         table::columns(&header, &cells, out)?;
         for ((from, to, _), row) in rows {
-            let hung = Some(row.traffic.hung_requests).filter(|count| *count > 0);
-            let hung = hung.map(|count| format!("hung requests: {count}"));
-            for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(hung) {
+            for note in row.notes() {
                 writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
             }
         }
@@ -232,11 +253,19 @@ struct EdgeDocument {
     open_connections: u64,
     active_requests: u64,
     hung_requests: u64,
-    denied_requests: u64,
+    replies: Vec<ReplyDocument>,
     retried_attempts: u64,
     request_bytes: u64,
     response_bytes: u64,
     reason: String,
+}
+
+/// The requests and connections that a proxy has replied to for one reason, in place of the destination.
+#[derive(Serialize)]
+struct ReplyDocument {
+    outcome: String,
+    count: u64,
+    source: Option<String>,
 }
 
 fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> GraphDocument {
@@ -259,7 +288,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> GraphD
             open_connections: row.traffic.open_connections,
             active_requests: row.traffic.active_requests,
             hung_requests: row.traffic.hung_requests,
-            denied_requests: row.traffic.denied_requests,
+            replies: row.replies(),
             retried_attempts: row.traffic.retried_attempts,
             request_bytes: row.bytes().0,
             response_bytes: row.bytes().1,
@@ -325,6 +354,20 @@ mod tests {
         let value: Value = serde_json::from_str(&printed(edges.clone(), Output::Json)).unwrap();
         assert_eq!((&value["edges"][0]["requests"], &value["edges"][0]["serverErrors"]), (&json!(100), &json!(1)));
         assert!(printed(edges, Output::Dot).contains("\"shop\" -> \"orders v2\" [label="));
+    }
+
+    #[test]
+    fn a_reply_of_the_mesh_is_neither_plaintext_nor_an_error() {
+        let key = Outcome::Limited.key();
+        let limited = Edge {
+            mutual_tls: false,
+            reply_sources: [(key, "RateLimit default/api".to_owned())].into(),
+            ..edge("edge", "gitea", "", Traffic { outcomes: [(key, 25)].into(), ..Traffic::default() })
+        };
+        let expected = "FROM   TO      REQ/S   ERRORS   P50   P99   TLS\n\
+                        edge   gitea   0.0     -        -     -     -\n\
+                        edge → gitea: replies of the mesh: 25 limited (RateLimit default/api)\n";
+        assert_eq!(printed(vec![limited], Output::Table), expected);
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl PlaintextCalls {
 
 #[cfg(test)]
 mod tests {
-    use client::mesh::TrafficPeer;
+    use client::mesh::{Outcome, TrafficPeer};
     use serde_json::json;
 
     use super::*;
@@ -82,7 +82,9 @@ mod tests {
             ..Edge::default()
         };
         let mut out = Vec::new();
-        PlaintextCalls::of(vec![edge(0)]).print(&mut out).unwrap();
+        let mut rejected = edge(0);
+        rejected.traffic.get_or_insert_default().add_outcome(Outcome::Denied, 1);
+        PlaintextCalls::of(vec![rejected]).print(&mut out).unwrap();
         assert!(out.is_empty());
         let calls = PlaintextCalls::of(vec![edge(2), edge(3)]);
         assert_eq!(json!(calls.document()), json!([{"to": "web.shop", "requests": 5, "connections": 0}]));

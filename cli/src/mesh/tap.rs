@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use chrono::DateTime;
-use client::mesh::{AccessLogEntry, TapFilter, TapRequest, TrafficPeer};
+use client::mesh::{AccessLogEntry, Outcome, TapFilter, TapRequest, TrafficPeer};
 use serde::Serialize;
 
 use super::{
@@ -114,8 +114,8 @@ pub(super) fn line(request: &AccessLogEntry) -> String {
     let milliseconds = millis(request.duration_micros);
     let outcome = match (request.response_code, request.grpc_status) {
         (_, Some(status)) if status > 0 => format!("gRPC status {status}"),
-        (0, _) if protocol == "TCP" && request.response_flags == "UC" => "reset".to_owned(),
-        (0, _) if protocol == "TCP" && (request.has_failed() || request.is_denied()) => "refused".to_owned(),
+        (0, _) if protocol == "TCP" && request.outcome() == Outcome::Reset => "reset".to_owned(),
+        (0, _) if protocol == "TCP" && request.has_failed() => "refused".to_owned(),
         (0, _) if protocol == "TCP" => "closed".to_owned(),
         (0, _) => "no response".to_owned(),
         (code, _) => code.to_string(),
@@ -166,6 +166,7 @@ pub(super) struct RequestDocument<'a> {
     response_code: u32,
     grpc_status: Option<u32>,
     response_flags: &'a str,
+    outcome: String,
     details: &'a str,
     denial_reason: &'a str,
     denial_source: &'a str,
@@ -209,6 +210,7 @@ pub(super) fn document(request: &AccessLogEntry) -> RequestDocument<'_> {
         response_code: request.response_code,
         grpc_status: request.grpc_status,
         response_flags: &request.response_flags,
+        outcome: request.outcome().name(),
         details: &request.details,
         denial_reason: &request.denial_reason,
         denial_source: &request.denial_source,

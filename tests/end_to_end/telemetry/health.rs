@@ -261,7 +261,8 @@ async fn open_and_denied_tcp_connections_are_counted() {
         assert!(echo().await.is_none());
     }
     let policy = "denied by AuthorizationPolicy default/lockdown";
-    wait_for_edge(&mesh, "db", &json!({"refusedConnections": 20, "reason": policy})).await;
+    let denied = json!([{"outcome": "denied", "count": 20, "source": "AuthorizationPolicy default/lockdown"}]);
+    wait_for_edge(&mesh, "db", &json!({"replies": denied, "refusedConnections": 0, "reason": policy})).await;
     eventually("the policy in the incident", || async {
         wait_for_incident(&mesh, "db", "failing").await["summary"].as_str()?.contains(policy).then_some(())
     })
@@ -269,6 +270,28 @@ async fn open_and_denied_tcp_connections_are_counted() {
     let recorded = cli(&mesh, "requests db --failed").await;
     let is_denial = |one: &Value| one["protocol"] == "TCP" && one["details"].to_string().contains("policy[lockdown]");
     assert!(recorded.as_array().unwrap().iter().any(is_denial), "{recorded}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_of_the_callees_sidecar_is_no_request_of_the_service() {
+    let mut mesh = start_mesh().await;
+    let (listener, address) = listen().await;
+    serve(listener, |_| async { 404 });
+    start_service(&mut mesh, "pay", "http", address, &[]).await;
+    wait_for_endpoint(&mesh, "pay").await;
+    let shop = start_sidecar(&mut mesh, "shop", &[]).await;
+    let deny = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-admin}, \
+                spec: {selector: {matchLabels: {app: pay}}, action: DENY, \
+                rules: [{to: [{operation: {paths: [/admin]}}]}]}}";
+    std::fs::write(mesh.path("deny.yaml"), deny).unwrap();
+    mesh.mesh(&["apply", "-f", &mesh.path("deny.yaml"), "--wait"]).await.unwrap();
+    for (path, status) in [("/admin", 403), ("/admin", 403), ("/missing", 404)] {
+        assert_eq!(get(shop.outbound, "pay", path).await.unwrap().0, status);
+    }
+    let denied = json!([{"outcome": "denied", "count": 2, "source": "AuthorizationPolicy default/no-admin"}]);
+    wait_for_edge(&mesh, "pay", &json!({"requests": 1, "clientErrors": 1, "replies": denied, "tls": "mutual"})).await;
+    let recorded = cli(&mesh, "requests pay --failed").await;
+    assert!(recorded.as_array().unwrap().iter().any(|one| one["outcome"] == "denied"), "{recorded}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
