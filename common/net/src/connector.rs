@@ -67,10 +67,12 @@ pub enum ConnectorError {
         reason: String,
     },
     /// TLS failed: we do not accept the server's certificate, or the server does not accept ours.
-    #[error("TLS handshake with {endpoint} failed: {}", explain(source))]
+    #[error("TLS handshake with {endpoint} failed: {}", explain(source, *is_mesh))]
     Handshake {
         /// HOST:PORT.
         endpoint: String,
+        /// Whether the server should have a certificate of a mesh, unlike an identity provider or a webhook.
+        is_mesh: bool,
         /// The error of `rustls`.
         source: io::Error,
     },
@@ -112,10 +114,10 @@ pub fn call_error(status: &Status) -> String {
     }
 }
 
-/// Adds a hint to an unknown CA error; other errors need none.
-fn explain(error: &io::Error) -> String {
+/// Adds a hint if a server of the mesh has an unknown CA; other errors need none.
+fn explain(error: &io::Error, is_mesh: bool) -> String {
     match handshake_error(error) {
-        Some(text) if text == UNKNOWN_CA => {
+        Some(text) if is_mesh && text == UNKNOWN_CA => {
             format!("{text}. Does the server belong to another mesh or cluster, or is this the wrong CA file?")
         }
         Some(text) => text,
@@ -270,7 +272,9 @@ impl Connector {
         let name = ServerName::try_from(name).map_err(|_| ConnectorError::Address(uri.clone()))?;
         let handshake = tls.connect(name, tcp);
         let stream = timeout(CONNECT_TIMEOUT, handshake).await.map_err(|_| timed_out())?;
-        let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
+        let is_mesh = self.credentials.is_some() || self.server_name.is_some();
+        let stream =
+            stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), is_mesh, source })?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.watch_revocation(presented));
         // A server of another trust domain is not authoritative for our certificate.
