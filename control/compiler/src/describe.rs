@@ -220,7 +220,7 @@ impl MeshDescription {
     }
 
     /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host
-    /// name. True if that cannot be determined.
+    /// name. False if that cannot be determined.
     pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
         let applies = || {
             let (compiled, by_host) = self.indexed()?;
@@ -239,7 +239,7 @@ impl MeshDescription {
                 }
             })
         };
-        applies().unwrap_or(true)
+        applies().unwrap_or(false)
     }
 
     /// At most `max` resources whose names contain `text`, in lower case.

@@ -5,12 +5,14 @@
 //!
 //! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance.
 //!   So an average hides neither a denied caller nor a bad replica.
+//! - A reply of the mesh counts only if it is a fault: see `replies.rs`. A failing provider is a node of its own.
 
 mod catalog;
 mod causes;
 mod health;
 mod incidents;
 mod network;
+mod replies;
 mod source;
 mod sums;
 mod suspects;
@@ -21,12 +23,10 @@ use std::{
     sync::Arc,
 };
 
-use proto::mesh::{ObjectiveState, Traffic};
+use proto::mesh::{ObjectiveState, Outcome, Traffic};
 
-use crate::{
-    counts::{failures, refused_connections},
-    states::{SloState, parse_state},
-};
+use self::causes::affected;
+use crate::states::{SloState, parse_state};
 
 pub use self::{
     catalog::{Catalog, KnownWorkload, NamespacedName, NodeKey, NodeKind},
@@ -40,7 +40,7 @@ pub(crate) use self::{incidents::enumerate, view::ViewCaches};
 #[cfg(test)]
 pub(crate) use self::{
     source::{BaselineCache, DiagnosisSource},
-    suspects::Suspects,
+    suspects::{Fault, Suspects},
     view::diagnose,
 };
 
@@ -49,13 +49,17 @@ pub(crate) use self::{
 const STEADY_CALLS_MIN: [u64; 3] = [10, 120, 60];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
+/// The name of a failing provider whose resource is unknown.
+const UNKNOWN_PROVIDER: &str = "an authorizer or identity provider";
 
 /// The health of all nodes and edges in a time range.
 #[derive(Clone, Debug, Default)]
 pub struct Diagnosis {
-    /// Each node that is declared, or has received traffic.
+    /// Each node that is declared or has received traffic, and each failing provider.
     pub nodes: BTreeMap<NodeKey, HealthStatus>,
     pub(crate) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
+    /// For each edge whose calls fail at a provider: its node, which is named after the resource that configures it.
+    providers: BTreeMap<(NodeKey, NodeKey), NodeKey>,
     /// By service and instance.
     instances: BTreeMap<(NodeKey, String), HealthStatus>,
     /// The gateways and services that clients outside the mesh have called steadily in the minutes before.
@@ -75,12 +79,7 @@ impl Diagnosis {
         let busy = baselines.iter().zip(STEADY_CALLS_MIN).map(|(sums, calls_min)| sums.entry_points(calls_min));
         let steady_entry_points = busy.reduce(|left, right| &left & &right).unwrap_or_default();
         let mut diagnosis = Self { steady_entry_points, ..Self::default() };
-        for (key, edge) in &now.edges {
-            let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
-            diagnosis
-                .edges
-                .insert(key.clone(), explained(HealthStatus::against(&edge.traffic, &earlier), &edge.reason));
-        }
+        let faults = diagnosis.add_edges(now, baselines);
         for (key, traffic) in &now.instances {
             let earlier: Vec<_> = baselines.iter().filter_map(|sums| sums.instances.get(key)).collect();
             diagnosis.instances.insert(key.clone(), HealthStatus::against(traffic, &earlier));
@@ -94,7 +93,14 @@ impl Diagnosis {
                 NodeKey::Version(service, version) => catalog.endpoint_health(service, Some(version), received),
                 _ => HealthStatus::default(),
             };
-            diagnosis.nodes.insert(node, HealthStatus::against(received, &earlier).or_worse(endpoints));
+            let mut status = replies::health(faults.get(&node).unwrap_or(&idle), received);
+            // A gateway that replies to its clients is in use, even if it forwards nothing.
+            if matches!(node, NodeKey::Gateway(_)) && received.replies() > 0 {
+                status.health = status.health.max(Health::Healthy);
+            }
+            diagnosis
+                .nodes
+                .insert(node, status.or_worse(HealthStatus::against(received, &earlier)).or_worse(endpoints));
         }
         diagnosis.add_callers(now);
         diagnosis.add_instances_and_objectives(catalog, now, objectives);
@@ -107,10 +113,39 @@ impl Diagnosis {
         Self::new(catalog, &TrafficSums::new(catalog, edges), &[], &[])
     }
 
+    /// Adds the edges and the failing providers. Returns the other faulty replies, by the node that they concern.
+    fn add_edges(&mut self, now: &TrafficSums, baselines: &[Arc<TrafficSums>]) -> BTreeMap<NodeKey, Traffic> {
+        let mut by_node = BTreeMap::<_, Traffic>::new();
+        for (key @ (from, to), edge) in &now.edges {
+            let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
+            let mut faults = replies::faults(key, now, baselines);
+            let of_callee = HealthStatus::against(&edge.traffic, &earlier);
+            let status = explained(replies::health(&faults, &edge.traffic).or_worse(of_callee), &edge.reason);
+            // The edge to a gateway only repeats the edges from it.
+            if !matches!(to, NodeKey::Gateway(_)) {
+                faults.outcomes.remove(&Outcome::ProviderFailed.key());
+                if status.symptom == Symptom::Replies(Outcome::ProviderFailed) && !from.is_version() && !to.is_version()
+                {
+                    let resource = edge.reply_sources.get(&Outcome::ProviderFailed.key());
+                    let provider = NodeKey::External(resource.map_or(UNKNOWN_PROVIDER, String::as_str).to_owned());
+                    let node = self.nodes.entry(provider.clone()).or_default();
+                    *node = std::mem::take(node).or_worse(status.clone());
+                    self.providers.insert(key.clone(), provider);
+                }
+            }
+            // The calls of a version to a whole service are in the edge between the services, too.
+            if !faults.outcomes.is_empty() && (to.is_version() || !from.is_version()) {
+                by_node.entry(to.clone()).or_default().add(&faults);
+            }
+            self.edges.insert(key.clone(), status);
+        }
+        by_node
+    }
+
     fn add_callers(&mut self, now: &TrafficSums) {
         let mut unexplained: BTreeMap<_, _> =
             self.nodes.iter().map(|(node, status)| (node.clone(), status.symptom)).collect();
-        for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !matches!(from, NodeKey::Version(..))) {
+        for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !from.is_version()) {
             let status = &self.edges[&(from.clone(), to.clone())];
             let Some(node) = self.nodes.get_mut(to).filter(|_| status.is_unhealthy()) else { continue };
             if !edge.reason.is_empty()
@@ -119,9 +154,7 @@ impl Diagnosis {
             {
                 *node = explained(std::mem::take(node), &edge.reason);
             }
-            // Any unauthenticated client can cause denials, so only a caller with an identity counts.
-            if is_significant(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client)
-            {
+            if is_significant(status, &edge.traffic) {
                 let status = HealthStatus { health: Health::Degraded, ..status.clone() };
                 *node = std::mem::take(node)
                     .or_worse(status.map_reason(|reason| format!("from {}, {reason}", from.name())));
@@ -136,10 +169,7 @@ impl Diagnosis {
             }
         };
         for (key @ (node, instance), status) in &self.instances {
-            let service = node
-                .service()
-                .cloned()
-                .filter(|_| is_significant(status, &now.instances[key]) && status.symptom != Symptom::Denials);
+            let service = node.service().cloned().filter(|_| is_significant(status, &now.instances[key]));
             let is_endpoint = |service: &NamespacedName| {
                 catalog
                     .description(service)
@@ -190,16 +220,55 @@ impl Diagnosis {
 
 /// Whether a part of a service's traffic is bad enough to count for the whole.
 fn is_significant(status: &HealthStatus, traffic: &Traffic) -> bool {
-    let failed = failures(traffic) + refused_connections(traffic) + traffic.denied_requests;
     match status.symptom {
-        Symptom::Errors | Symptom::Denials => status.health == Health::Failing && failed >= FAILURES_MIN,
+        Symptom::None
+        | Symptom::ClientErrors
+        | Symptom::Replies(Outcome::ProviderFailed)
+        | Symptom::Slo
+        | Symptom::Endpoints => false,
+        Symptom::Errors | Symptom::Replies(_) => {
+            status.health == Health::Failing && affected(status.symptom, traffic) >= FAILURES_MIN
+        }
         Symptom::Retries | Symptom::Slow(_) | Symptom::Hung => true,
-        Symptom::None | Symptom::ClientErrors | Symptom::Slo | Symptom::Endpoints => false,
     }
 }
 
 /// Adds what a proxy reports about the last failure.
-fn explained(status: HealthStatus, why: &str) -> HealthStatus {
-    let applies = !why.is_empty() && matches!(status.symptom, Symptom::Errors | Symptom::Denials);
-    status.map_reason(|reason| if applies { format!("{reason} ({why})") } else { reason })
+fn explained(status: HealthStatus, details: &str) -> HealthStatus {
+    let why = in_words(details);
+    let applies =
+        matches!(status.symptom, Symptom::Errors | Symptom::Replies(Outcome::Denied | Outcome::ProviderFailed));
+    status.map_reason(|reason| if applies && !why.is_empty() { format!("{reason} ({why})") } else { reason })
+}
+
+/// The text for a person in a failure's details. Envoy's response code details have the forms `some_code{some_text}`
+/// and `some_code[rule]: some text`. A code alone has no such text.
+fn in_words(details: &str) -> String {
+    let (code, rest) = details.split_at(details.find(['{', '[', ' ']).unwrap_or(details.len()));
+    if !code.contains('_') {
+        details.to_owned()
+    } else if let Some(text) = rest.strip_prefix('{') {
+        text.trim_end_matches('}').replace('_', " ")
+    } else {
+        rest.split_once(": ").map_or("", |(_, text)| text).to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_headline_has_no_raw_details() {
+        for (details, expected) in [
+            ("login_failed{the_identity_provider_is_unavailable:_é}", "the identity provider is unavailable: é"),
+            ("ext_authz_error[ns[a]-policy[b]-rule[0]]: it is down", "it is down"),
+            ("ext_authz_denied[ns[a]-policy[b]-rule[0]]", ""),
+            ("lua_error", ""),
+            ("_{", ""),
+            ("denied by AuthorizationPolicy a/b", "denied by AuthorizationPolicy a/b"),
+        ] {
+            assert_eq!(in_words(details), expected);
+        }
+    }
 }

@@ -2,24 +2,31 @@
 //!
 //! The clock is simulated. `testdata/README.md` describes the recordings. The services and proxies are written by hand.
 
-use std::{fs, ops::Range, sync::Arc, time::Duration};
+mod evidence;
+
+use std::{fs, sync::Arc, time::Duration};
 
 use compiler::{EndpointDescription, ServiceDescription};
 use parking_lot::Mutex;
-use proto::mesh::{ObserveRequest, ObservedProxy, ProxiesResponse, ProxyState, Traffic, TrafficPeer, TrafficResponse};
+use proto::mesh::{
+    HistoryEntry, ObserveRequest, ObservedProxy, Outcome, ProxiesResponse, ProxyState, Traffic, TrafficPeer,
+    TrafficResponse,
+};
 use tonic::Status;
 use types::SpiffeId;
 
 use super::tracker::Tracker;
 use crate::{
-    diagnosis::{BaselineCache, Catalog, DiagnosisSource, MeshView, Suspects, Symptom, diagnose},
+    diagnosis::{BaselineCache, Catalog, DiagnosisSource, Fault, MeshView, Suspects, diagnose},
     edges::both_sides,
     history::{Capacity, EdgeKey, History, RAW_RESOLUTION},
     problems::{Observations, Problems, evaluate},
 };
 
-/// The node type, the name and the host of each proxy.
-const PROXIES: [(&str, &str, &str); 8] = [
+/// The node type, the name and the host of a proxy.
+type Proxy = (&'static str, &'static str, &'static str);
+
+const PROXIES: [Proxy; 8] = [
     ("router", "edge", "edge-1"),
     ("sidecar", "web-1", "app-1"),
     ("sidecar", "catalog-1", "app-1"),
@@ -98,6 +105,12 @@ async fn assert_incident(traffic: &str, cause: &[&str], alert_name: &str) {
 struct Replay {
     /// Seconds of Unix time.
     now: u64,
+    proxies: &'static [Proxy],
+    services: Vec<ServiceDescription>,
+    /// The changes of the configuration, the newest first. A resource applies to the service with its name.
+    changes: Vec<HistoryEntry>,
+    /// The resource and the details of each failure of a provider.
+    provider_failure: (&'static str, &'static str),
     history: Mutex<History>,
     baselines: BaselineCache,
     problems: Problems,
@@ -105,19 +118,28 @@ struct Replay {
 }
 
 impl Replay {
-    /// With 200 seconds of healthy traffic as the baseline.
     async fn of_healthy_shop() -> Self {
-        let mut shop = Self {
+        let services = ["api.bank.example", "cart", "catalog", "payments", "redis", "web"];
+        Self::new(&PROXIES, &services, &recording("healthy")).await
+    }
+
+    /// With 200 seconds of healthy traffic as the baseline.
+    async fn new(proxies: &'static [Proxy], services: &[&str], healthy: &str) -> Self {
+        let mut replay = Self {
             now: 1_800_000_002,
+            proxies,
+            services: services.iter().map(|name| service(name, proxies)).collect(),
+            changes: Vec::new(),
+            provider_failure: ("", ""),
             history: Mutex::new(History::new(Capacity { edges: 100, service_account_edges: 100, bytes: 1 << 20 })),
             baselines: BaselineCache::new(usize::MAX).with_ttl(Duration::MAX),
             problems: Problems::default(),
             tracker: Tracker::default(),
         };
-        steps(&recording("healthy"), 200).for_each(|step| shop.receive(step));
-        shop.evaluate().await;
-        assert!(shop.problems.active.is_empty(), "{:#?}", shop.problems.active);
-        shop
+        steps(healthy, 200).for_each(|step| replay.receive(step));
+        replay.evaluate().await;
+        assert!(replay.problems.active.is_empty(), "{:#?}", replay.problems.active);
+        replay
     }
 
     async fn play(&mut self, traffic: &str, seconds: u64) {
@@ -137,9 +159,9 @@ impl Replay {
 
     async fn evaluate(&mut self) {
         let (traffic, inbound) = both_sides(self.reports(ObserveRequest::default()).await.unwrap());
-        let proxies = Arc::new(ProxiesResponse { proxies: PROXIES.map(proxy).into(), ..Default::default() });
-        let services = ["api.bank.example", "cart", "catalog", "payments", "redis", "web"].map(service);
-        let catalog = Catalog::new(Arc::new(services.into()), &traffic.edges, &proxies.proxies);
+        let proxies = self.proxies.iter().copied().map(proxy).collect();
+        let proxies = Arc::new(ProxiesResponse { proxies, ..Default::default() });
+        let catalog = Catalog::new(Arc::new(self.services.clone()), &traffic.edges, &proxies.proxies);
         let diagnosis = diagnose(self, &catalog, &traffic.edges, &inbound, &[], (0, 0)).await.unwrap();
         let view = Arc::new(MeshView { catalog, traffic, proxies, diagnosis });
         self.problems = evaluate(&Observations { now: self.now, view, ..Default::default() }, &self.problems);
@@ -158,8 +180,16 @@ impl DiagnosisSource for Replay {
     }
 
     async fn reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        let reporting = PROXIES.map(|(_, name, _)| format!("default/{}", peer(name).service_account)).into();
-        Ok(TrafficResponse { reporting, ..self.history.lock().in_memory(request, self.now()) })
+        let reporting = self.proxies.iter().map(|(_, name, _)| format!("default/{}", peer(name).service_account));
+        let mut response = self.history.lock().in_memory(request, self.now());
+        for edge in &mut response.edges {
+            if edge.traffic.as_ref().is_some_and(|traffic| traffic.count(Outcome::ProviderFailed) > 0) {
+                let (resource, details) = self.provider_failure;
+                edge.reply_sources.insert(Outcome::ProviderFailed.key(), resource.into());
+                edge.reason = details.into();
+            }
+        }
+        Ok(TrafficResponse { reporting: reporting.collect(), ..response })
     }
 
     fn baseline_cache(&self) -> &BaselineCache {
@@ -167,21 +197,34 @@ impl DiagnosisSource for Replay {
     }
 
     fn service_host(&self, (_, name): &(String, String)) -> String {
-        service(name).host
+        service(name, &[]).host
     }
 
-    async fn suspect_changes(&self, _: &str, _: Symptom, _: Range<u64>) -> Option<Suspects> {
-        None
+    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects> {
+        let mut history = self.changes.clone();
+        fault.retain_possible_causes(&mut history, "");
+        let start = micros(fault.step.start)..micros(fault.step.end);
+        let applies = |entry: &&HistoryEntry| {
+            let mut resources = entry.changes.iter().filter_map(|change| change.resource.as_ref());
+            resources.any(|resource| service(&resource.name, &[]).host == fault.host)
+        };
+        let window = start.start - micros(60)..start.end;
+        let changes = history.iter().filter(applies).filter(|entry| window.contains(&entry.time));
+        Suspects::new(&changes.map(|entry| (entry.revision, entry.time)).collect::<Vec<_>>(), &start)
     }
 }
 
-fn proxy((node_type, name, host): (&str, &str, &str)) -> ObservedProxy {
+fn micros(seconds: u64) -> i64 {
+    i64::try_from(seconds).unwrap() * 1_000_000
+}
+
+fn proxy((node_type, name, host): Proxy) -> ObservedProxy {
     let state = Some(ProxyState { id: format!("{node_type}~1~{name}.default~x"), ..Default::default() });
     ObservedProxy { state, host: host.into(), ..Default::default() }
 }
 
-fn service(name: &str) -> ServiceDescription {
-    let instances = PROXIES.into_iter().map(|(_, instance, _)| instance).filter(|instance| instance.starts_with(name));
+fn service(name: &str, proxies: &[Proxy]) -> ServiceDescription {
+    let instances = proxies.iter().map(|(_, instance, _)| *instance).filter(|instance| instance.starts_with(name));
     let endpoints = instances.map(|name| EndpointDescription { workload: name.into(), ..Default::default() }).collect();
     let host = if name.contains('.') { name.into() } else { format!("{name}.default.svc.cluster.local") };
     ServiceDescription { namespace: "default".into(), name: name.into(), host, endpoints, ..Default::default() }
@@ -218,13 +261,23 @@ fn parse_edge(line: &str) -> (EdgeKey, Traffic) {
         let buckets = field(name).unwrap_or_default().split(',').filter_map(|bucket| bucket.split_once(':'));
         buckets.map(|(value, count)| (value.parse().unwrap(), count.parse().unwrap())).collect()
     };
-    let mut traffic =
-        Traffic { latencies: histogram("latencies"), statuses: histogram("statuses"), ..Default::default() };
+    let mut traffic = Traffic {
+        latencies: histogram("latencies"),
+        statuses: histogram("statuses"),
+        outcomes: histogram("outcomes"),
+        ..Default::default()
+    };
     macro_rules! read {
         ($($name:ident)*) => { $(traffic.$name = field(stringify!($name)).map_or(0, |text| text.parse().unwrap());)* };
     }
-    read!(succeeded client_errors server_errors no_response denied_requests retried_attempts);
-    read!(connections failed_connections denied_connections tcp_received_bytes tcp_sent_bytes);
+    read!(succeeded client_errors server_errors no_response retried_attempts);
+    read!(connections failed_connections tcp_received_bytes tcp_sent_bytes);
     read!(open_connections active_requests hung_requests longest_wait_micros);
+    // Traffic that is written by hand names its outcomes.
+    for outcome in (0..64).filter_map(Outcome::from_key) {
+        let name = outcome.name();
+        let count = fields.iter().find_map(|field| field.strip_prefix(name.as_str())?.strip_prefix('='));
+        traffic.add_outcome(outcome, count.map_or(0, |text| text.parse().unwrap()));
+    }
     (key, traffic)
 }

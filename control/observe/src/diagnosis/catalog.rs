@@ -146,6 +146,10 @@ impl NodeKey {
         [("namespace", self.namespace()), ("service", self.name()), ("peer", self.cluster())]
     }
 
+    pub(super) fn is_version(&self) -> bool {
+        matches!(self, Self::Version(..))
+    }
+
     /// Without the version.
     #[must_use]
     pub fn without_version(self) -> Self {

@@ -10,18 +10,19 @@ use std::{
     time::Duration,
 };
 
-use proto::mesh::Traffic;
+use proto::mesh::{Outcome, Traffic};
 
 use super::{
     Diagnosis,
     catalog::{Catalog, NodeKey},
     health::{Health, HealthStatus, Symptom, approximate},
     network::{SlowNetwork, Timings},
+    replies::passed,
     sums::TrafficSums,
 };
-use crate::counts::{connections_without_response, failures, number, refused_connections, requests, slower_than};
+use crate::counts::{connections_without_response, failures, number, requests, slower_than};
 
-/// A service or a host that is unhealthy by itself.
+/// A service, a host or a provider that is unhealthy by itself.
 pub(super) struct RootCause {
     pub(super) node: NodeKey,
     pub(super) status: HealthStatus,
@@ -46,11 +47,11 @@ pub(super) fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
     match symptom {
         Symptom::Slow(limit) => slower_than(traffic, limit),
         Symptom::Hung => traffic.hung_requests + traffic.no_response + connections_without_response(traffic),
-        Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
+        Symptom::Replies(outcome) => traffic.count(outcome),
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
         Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => {
-            failures(traffic) + refused_connections(traffic)
+            failures(traffic) + traffic.failed_connections
         }
     }
 }
@@ -64,26 +65,32 @@ pub(super) fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
 /// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that
 /// fails now and then does not explain a caller that fails half of the time.
 fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
-    use Symptom::{ClientErrors, Denials, Errors, Hung, Retries, Slo, Slow};
+    use Symptom::{ClientErrors, Errors, Hung, Replies, Retries, Slo, Slow};
     let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
     let is_enough = 4 * affected(edge, sent) >= affected(source, received);
     match (source, edge) {
         (Slow(own), Slow(limit)) => 4.0 * time_above(sent, limit) >= time_above(received, own),
         (Slow(own), Errors | Retries) => 4.0 * time_above(sent, own / 4) >= time_above(received, own),
         (Errors | Retries, Slow(_)) => times_out && is_enough,
-        (Errors | Retries | Slo, Errors | Denials | Hung)
+        (Errors | Retries | Slo, Errors | Replies(_) | Hung)
         | (Slow(_) | Hung | Slo, Slow(_) | Hung)
-        | (ClientErrors, ClientErrors | Denials) => is_enough,
+        | (ClientErrors, ClientErrors | Replies(_)) => is_enough,
         _ => false,
     }
 }
 
-/// Whether a fault of a host or of an instance can show this symptom. Denials and 4xx responses depend on the request.
+/// Whether a fault of a host or of an instance can show this symptom. Replies and 4xx responses depend on the request.
 fn can_be_local(symptom: Symptom) -> bool {
-    !matches!(symptom, Symptom::Denials | Symptom::ClientErrors | Symptom::Slo)
+    !matches!(symptom, Symptom::Replies(_) | Symptom::ClientErrors | Symptom::Slo)
 }
 
 impl RootCause {
+    /// The node whose calls show the fault. No edge leads to a provider, so that is the service which it protects.
+    pub(super) fn callee(&self) -> &NodeKey {
+        let is_provider = self.status.symptom == Symptom::Replies(Outcome::ProviderFailed);
+        self.affected.first().filter(|_| is_provider).unwrap_or(&self.node)
+    }
+
     /// Counts other causes, and the nodes that they affect, as affected by this one.
     fn absorb(&mut self, others: &[Self]) {
         let nodes = others.iter().map(|other| &other.node).chain(others.iter().flat_map(|other| &other.affected));
@@ -117,8 +124,9 @@ impl<'a> CauseAnalysis<'a> {
         // Only the first causes are reported, and a workload can invent any number of callees.
         let is_known =
             |node: &NodeKey| declared.contains(node) || matches!(node, NodeKey::Gateway(_) | NodeKey::Host(_));
-        causes
-            .sort_by_key(|cause| (!is_known(&cause.node), Reverse(cause.affected.len()), Reverse(cause.status.health)));
+        causes.sort_by_key(|cause| {
+            (!is_known(cause.callee()), Reverse(cause.affected.len()), Reverse(cause.status.health))
+        });
         causes
     }
 
@@ -132,26 +140,20 @@ impl<'a> CauseAnalysis<'a> {
         // health.
         let mut callers = BTreeMap::<_, Vec<_>>::new();
         let mut explained = BTreeSet::new();
-        for (from, to, sent) in
-            sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to))
-        {
-            let edge = diagnosis.edge(from, to);
-            if edge.is_unhealthy() {
-                let received = sums.nodes.get(from);
-                // A gateway only forwards.
-                let explains_caller = matches!(from, NodeKey::Gateway(_))
-                    || received.is_some_and(|received| {
-                        explains((edge.symptom, sent), (diagnosis.node(from).symptom, received))
-                    });
+        for (from, to, sent) in sums.service_edges().filter(|(from, to, _)| from != to) {
+            let provider = diagnosis.providers.get(&(from.clone(), to.clone()));
+            if let Some(provider) = provider.filter(|_| to.service().is_some()) {
+                callers.entry(provider).or_default().insert(0, (to, false));
+            }
+            let cause = provider.unwrap_or(to);
+            if *from != NodeKey::Client && is_unhealthy(cause) && diagnosis.edge(from, to).is_unhealthy() {
+                let explains_caller = self.explains_caller(from, to, sent);
                 explained.extend(explains_caller.then_some(from));
-                callers.entry(to).or_default().push((from, explains_caller));
+                callers.entry(cause).or_default().push((from, explains_caller));
             }
         }
-        let mut unhealthy: Vec<_> = diagnosis
-            .nodes
-            .iter()
-            .filter(|(node, status)| status.is_unhealthy() && !matches!(node, NodeKey::Version(..)))
-            .collect();
+        let mut unhealthy: Vec<_> =
+            diagnosis.nodes.iter().filter(|(node, status)| status.is_unhealthy() && !node.is_version()).collect();
         // In a cycle each is explained by the next, so one that no cause has reached becomes a cause itself.
         unhealthy.sort_by_key(|(node, _)| explained.contains(node));
         let mut reached = BTreeSet::new();
@@ -182,6 +184,27 @@ impl<'a> CauseAnalysis<'a> {
             });
         }
         causes
+    }
+
+    /// Whether an unhealthy edge, with the traffic `sent`, is why its source is unhealthy.
+    fn explains_caller(self, from: &NodeKey, to: &NodeKey, sent: &Traffic) -> bool {
+        let edge = self.diagnosis.edge(from, to);
+        let symptom = self.diagnosis.node(from).symptom;
+        let key = (from.clone(), to.clone());
+        let ranges = self.baselines.iter().map(|sums| &sums.edges).chain([&self.sums.edges]);
+        let has_broken = edge.health >= Health::Failing
+            && ranges.filter_map(|edges| edges.get(&key)).any(|earlier| passed(&earlier.traffic) > 0);
+        // A few connections to a database serve all requests, so their numbers cannot be compared.
+        let follows_from_break = match symptom {
+            // An application's health check may call its dependencies. They do not disconnect its proxy.
+            Symptom::Endpoints => self.catalog.placements(from).values().all(|placement| !placement.is_lost),
+            Symptom::Errors | Symptom::Hung => edge.symptom == Symptom::Replies(Outcome::Denied),
+            _ => false,
+        };
+        // A gateway only forwards.
+        matches!(from, NodeKey::Gateway(_))
+            || (has_broken && follows_from_break)
+            || self.sums.nodes.get(from).is_some_and(|received| explains((edge.symptom, sent), (symptom, received)))
     }
 
     /// The instances of a node that were called.

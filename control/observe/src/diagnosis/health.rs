@@ -4,23 +4,27 @@
 
 use std::time::Duration;
 
-use proto::mesh::Traffic;
+use proto::mesh::{Outcome, Traffic};
 use serde::Serialize;
 use types::rounded_duration;
 
 use crate::counts::{
     Proportion, connections_without_response, failures, is_used, latency_sample_count, percent, quantile, requests,
-    slower_than,
+    slower_than, sum,
 };
 
 /// Percent of failed requests or refused connections from which a service is degraded, and above which it is failing.
-const ERRORS: [f64; 2] = [1.0, 10.0];
-/// The thresholds for 4xx responses.
-const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
+pub(super) const ERRORS: [f64; 2] = [1.0, 10.0];
+/// The thresholds for requests that are denied, or have no route.
+pub(super) const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
+/// By how much the share of an application's own 4xx responses must exceed its usual share.
+const CLIENT_ERRORS_GROWTH: f64 = 0.25;
+/// The requests from which those shares are compared, both in the time range and before it.
+const CLIENT_ERRORS_REQUESTS_MIN: u64 = 30;
 /// The thresholds for attempts that are retried. Callers do not notice those yet.
 const RETRIES: [f64; 2] = [10.0, 100.0];
-/// Fewer retries are those of an instance that has stopped, and fewer denied connections those of a port scan.
-const REPEATED_MIN: u64 = 5;
+/// Fewer calls prove nothing: an instance that stops causes a few retries, and an experiment a few denials.
+pub(super) const REPEATED_MIN: u64 = 5;
 /// Active requests pile up if there are this many more than in the latest baseline.
 const PILED_UP_MIN: u64 = 10;
 
@@ -60,10 +64,10 @@ pub enum Symptom {
     None,
     /// Requests get a server error or no response, or connections fail.
     Errors,
-    /// Requests get a 4xx status.
+    /// The application responds with a 4xx status far more often than usual.
     ClientErrors,
-    /// The callee's proxy denies calls.
-    Denials,
+    /// Proxies reply with this outcome in place of the application, and that is a fault.
+    Replies(Outcome),
     /// Attempts fail, and are retried.
     Retries,
     /// Too many requests take longer than this.
@@ -79,7 +83,7 @@ pub enum Symptom {
 impl Symptom {
     /// Whether its reason states a percentage of the calls.
     pub(super) fn is_share(self) -> bool {
-        matches!(self, Self::Errors | Self::ClientErrors | Self::Denials | Self::Retries)
+        matches!(self, Self::Errors | Self::ClientErrors | Self::Replies(_) | Self::Retries)
     }
 }
 
@@ -100,38 +104,37 @@ impl HealthStatus {
         Self { health, reason: Some(reason.into()), symptom }
     }
 
-    /// The health that the outcomes in a time range show.
+    /// The health that the failures in a time range show. Replies of the mesh do not count.
     pub fn of(traffic: &Traffic) -> Self {
         let all = requests(traffic);
         let failed =
             if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
-        let repeated = |count: u64| if count >= REPEATED_MIN { count } else { 0 };
-        let retried = repeated(traffic.retried_attempts);
-        let denied = repeated(traffic.denied_connections);
+        let retried = if traffic.retried_attempts >= REPEATED_MIN { traffic.retried_attempts } else { 0 };
         let calls = all + traffic.connections + traffic.open_connections;
         // Of equally bad ones the first counts, so the more specific come first.
-        let checks = [
-            (denied, calls, ERRORS, Symptom::Denials, "connections are denied"),
-            (traffic.failed_connections, calls, ERRORS, Symptom::Errors, "connections fail"),
-            (failures(traffic), all, ERRORS, Symptom::Errors, failed),
-            (traffic.denied_requests, all, CLIENT_ERRORS, Symptom::Denials, "requests are denied"),
-            (traffic.client_errors, all, CLIENT_ERRORS, Symptom::ClientErrors, "requests fail with a 4xx status"),
-            (retried, all + retried, RETRIES, Symptom::Retries, "attempts fail and are retried"),
+        let statuses = [
+            Self::of_share(traffic.failed_connections, calls, ERRORS, Symptom::Errors, "connections fail"),
+            Self::of_share(failures(traffic), all, ERRORS, Symptom::Errors, failed),
+            Self::of_share(retried, all + retried, RETRIES, Symptom::Retries, "attempts fail and are retried"),
         ];
-        let statuses = checks.into_iter().filter_map(|(part, all, [degraded, failing], symptom, what)| {
-            let percent = Some(percent(part, all)).filter(|percent| *percent >= degraded)?;
-            let health = if percent > failing { Health::Failing } else { Health::Degraded };
-            Some(Self::new(health, symptom, format!("{} of the {what}", format_percent(percent))))
-        });
         let health = if is_used(traffic) { Health::Healthy } else { Health::Idle };
-        statuses.fold(Self { health, ..Self::default() }, Self::or_worse)
+        statuses.into_iter().flatten().fold(Self { health, ..Self::default() }, Self::or_worse)
     }
 
-    /// Like [`Self::of`], and compares the latency with that of several earlier time ranges.
+    /// The status if `part` of `all` calls show a symptom. `None` below the first of the thresholds, in percent.
+    pub(super) fn of_share(part: u64, all: u64, thresholds: [f64; 2], symptom: Symptom, what: &str) -> Option<Self> {
+        let [degraded, failing] = thresholds;
+        let percent = Some(percent(part, all)).filter(|percent| *percent >= degraded)?;
+        let health = if percent > failing { Health::Failing } else { Health::Degraded };
+        Some(Self::new(health, symptom, format!("{} of the {what}", format_percent(percent))))
+    }
+
+    /// Like [`Self::of`], and compares the latency and the 4xx responses with those of several earlier time ranges.
     pub(crate) fn against(traffic: &Traffic, baselines: &[&Traffic]) -> Self {
         let slow = baselines.iter().find_map(|baseline| slowdown(traffic, baseline));
         [hang(traffic, baselines), pile_up(traffic, baselines), unresponsive_server(traffic, baselines), slow]
             .into_iter()
+            .chain([unusual_client_errors(traffic, baselines)])
             .flatten()
             .fold(Self::of(traffic), Self::or_worse)
     }
@@ -163,6 +166,22 @@ impl HealthStatus {
     pub fn map_reason(self, change: impl FnOnce(String) -> String) -> Self {
         Self { reason: self.reason.map(change), ..self }
     }
+}
+
+/// A 404 or a 401 is a valid response, which some applications give all day. Any client can cause more of them, so they
+/// only degrade a service.
+fn unusual_client_errors(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
+    if now.client_errors == 0 || requests(now) < CLIENT_ERRORS_REQUESTS_MIN {
+        return None;
+    }
+    // Bursts are usual for some services, so one calm baseline proves nothing.
+    let usual = sum(baselines.iter().copied());
+    let [share, usual_share] = [now, &usual].map(|traffic| Proportion::new(traffic.client_errors, traffic));
+    (requests(&usual) >= CLIENT_ERRORS_REQUESTS_MIN && share.exceeds(usual_share, CLIENT_ERRORS_GROWTH)).then(|| {
+        let [share, usual_share] = [share, usual_share].map(|share| format_percent(100.0 * share.value));
+        let reason = format!("{share} of the requests get a 4xx status, against {usual_share} before");
+        HealthStatus::new(Health::Degraded, Symptom::ClientErrors, reason)
+    })
 }
 
 fn slowdown(now: &Traffic, baseline: &Traffic) -> Option<HealthStatus> {
@@ -258,14 +277,12 @@ mod tests {
             });
             (health, reason.unwrap_or_default())
         };
-        let client_error_reason = "15 % of the requests fail with a 4xx status";
         for (counts, health, reason) in [
             ([0, 0, 0, 0], Health::Idle, ""),
             ([1000, 5, 5, 0], Health::Healthy, ""),
             ([95, 0, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
-            ([85, 15, 0, 0], Health::Degraded, client_error_reason),
             ([80, 15, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
-            ([70, 30, 0, 0], Health::Failing, "30 % of the requests fail with a 4xx status"),
+            ([70, 30, 0, 0], Health::Healthy, ""),
             ([50, 0, 10, 40], Health::Failing, "50 % of the requests get no response"),
         ] {
             assert_eq!(
@@ -273,6 +290,20 @@ mod tests {
                 (health, reason.to_owned()),
                 "{counts:?}"
             );
+        }
+    }
+
+    #[test]
+    fn an_applications_4xx_responses_count_only_far_above_their_usual_share() {
+        let responses = |(succeeded, client_errors)| Traffic { succeeded, client_errors, ..Traffic::default() };
+        for (name, now, usual, health) in [
+            ("one of four", (3, 1), (1000, 0), Health::Healthy),
+            ("a few requests", (0, 20), (1000, 0), Health::Healthy),
+            ("the usual share", (40, 60), (500, 500), Health::Healthy),
+            ("no baseline", (0, 100), (5, 0), Health::Healthy),
+            ("a broken release", (20, 80), (950, 50), Health::Degraded),
+        ] {
+            assert_eq!(HealthStatus::against(&responses(now), &[&responses(usual)]).health, health, "{name}");
         }
     }
 
@@ -325,7 +356,5 @@ mod tests {
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");
         assert!(reason((1, 0, 1_800_000)).is_some(), "one export");
-        let scanned = Traffic { connections: 9, denied_connections: 9, ..traffic(&[(60_000, 0, 24)]) };
-        assert_eq!(HealthStatus::of(&scanned).health, Health::Healthy, "a port scan");
     }
 }

@@ -4,17 +4,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control::Namespaces;
 use futures_util::future::join_all;
-use proto::mesh::{self, ObserveRequest, Traffic};
+use proto::mesh::{self, ObserveRequest, Outcome, Traffic};
 use serde::Serialize;
 
 use super::{
     Diagnosis,
-    catalog::{Catalog, NodeKey, NodeKind},
+    catalog::{NodeKey, NodeKind},
     causes::{CauseAnalysis, RootCause, affected, time_above},
     health::{Health, HealthStatus, Symptom, approximate},
     source::{DiagnosisSource, read_sums},
     sums::TrafficSums,
-    suspects::Suspects,
+    suspects::{Fault, Suspects},
 };
 use crate::{
     counts::{connections_without_response, mean_latency, number, requests, slower_than},
@@ -31,6 +31,8 @@ const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
 /// there once six were expected, which is unlikely while the incident lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
+/// Once a request has waited this long at its caller, the callee's proxy has reported it as hung if it has arrived.
+const REPORTED_WAIT_MICROS: u64 = 8_000_000;
 
 /// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
 /// minute if the time range ends now, and of the whole range otherwise.
@@ -45,7 +47,7 @@ pub struct Incident {
     pub(crate) affected: Vec<IncidentNode>,
     /// When it began, if that was in the last 15 minutes.
     pub(crate) since: Option<u64>,
-    /// The last change in the minute before that.
+    /// The last change in the minute before that which is still in effect, and can have caused it.
     pub(crate) revision: Option<i64>,
 }
 
@@ -121,6 +123,32 @@ impl<'a> CauseAnalysis<'a> {
         Some(format!("is slow to reach{place} ({in_network} in the network or in callers' proxies, {own} self time)"))
     }
 
+    /// Why most failing calls do not reach the application of a cause, in words. `None` if they may reach it.
+    fn absence(self, cause: &RootCause) -> Option<&'static str> {
+        let symptom = cause.status.symptom;
+        let received =
+            self.sums.nodes.get(&cause.node).filter(|_| matches!(symptom, Symptom::Errors | Symptom::Hung))?;
+        let is_most = |count: u64| count > 0 && 2 * count >= affected(symptom, received);
+        let served = self.timings.served.get(&cause.node);
+        // The callee's proxy times out if its application accepts no connection. That is not the network.
+        let local_timeouts = served.map_or(0, |served| served.count(Outcome::ConnectTimeout));
+        // Envoy reports neither its host nor hung requests.
+        let proxies = self.catalog.placements(&cause.node);
+        let reports_hangs = !proxies.is_empty() && proxies.values().all(|one| !one.is_lost && !one.host.is_empty());
+        let waits_outside = reports_hangs
+            && received.longest_wait_micros >= REPORTED_WAIT_MICROS
+            && served.is_none_or(|served| served.hung_requests == 0);
+        if is_most(received.count(Outcome::ConnectRefused)) {
+            Some("refuses connections, so its application is down")
+        } else if is_most(received.count(Outcome::ConnectTimeout).saturating_sub(local_timeouts)) {
+            Some("is unreachable (connection attempts time out in the network)")
+        } else if waits_outside && is_most(affected(Symptom::Hung, received)) {
+            Some("is unreachable (requests are stuck in the network or in callers' proxies)")
+        } else {
+            None
+        }
+    }
+
     /// Formats ` at INSTANCE on the host HOST`, if other instances of the service are healthy.
     fn place(self, cause: &RootCause) -> String {
         let has_healthy = self.instances(&cause.node).any(|(_, status)| status.health == Health::Healthy);
@@ -143,17 +171,18 @@ impl<'a> CauseAnalysis<'a> {
         let name = node.qualified_name();
         let reason = status.reason.as_deref().unwrap_or_default();
         let place = self.place(cause);
-        let (state, effect) = match status.symptom {
+        let (state, effect) = match (status.symptom, self.absence(cause)) {
             _ if matches!(node, NodeKey::Host(_)) => (format!("The host {name} {reason}"), "affects"),
-            Symptom::Slow(limit) => match self.slowness(cause, limit, &place) {
+            (_, Some(absence)) => (format!("{name}{place} {absence}: {reason}"), "affects"),
+            (Symptom::Slow(limit), _) => match self.slowness(cause, limit, &place) {
                 Some(slowness) => (format!("{name} {slowness}"), "delays"),
                 None => (format!("{name} is slow{place}: {reason}"), "delays"),
             },
-            Symptom::Hung => {
+            (Symptom::Hung, _) => {
                 let suspects = self.untimed_callees(node).map(|callees| format!(" ({callees})")).unwrap_or_default();
                 (format!("{name} hangs{place}{suspects}: {reason}"), "blocks")
             }
-            Symptom::Denials => (format!("{name} denies calls: {reason}"), "affects"),
+            (Symptom::Replies(Outcome::Denied), _) => (format!("{name} denies calls: {reason}"), "affects"),
             _ => (format!("{name} is {}{place}: {reason}", status.health), "affects"),
         };
         let load = self.retry_load(node).unwrap_or_default();
@@ -188,7 +217,10 @@ impl<'a> CauseAnalysis<'a> {
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
         Symptom::Hung => (u64::from(traffic.hung_requests + connections_without_response(traffic) > 0), 1),
-        _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
+        _ => (
+            affected(symptom, traffic),
+            requests(traffic) + traffic.connections + traffic.open_connections + traffic.replies(),
+        ),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
     let recent = steps.range(last.saturating_sub(MINUTE)..=*last).map(|(_, traffic)| counts(traffic));
@@ -225,14 +257,14 @@ struct Onset {
 /// The diagnosis with its incidents. Its time range ends at `until`, in seconds of Unix time.
 pub(super) async fn add_incidents(source: &impl DiagnosisSource, analysis: CauseAnalysis<'_>, until: u64) -> Diagnosis {
     let causes = analysis.causes();
-    let queries = causes.iter().take(ONSET_QUERIES_MAX).map(|cause| find_onset(source, analysis.catalog, cause, until));
+    let queries = causes.iter().take(ONSET_QUERIES_MAX).map(|cause| find_onset(source, analysis, cause, until));
     let onsets = join_all(queries.collect::<Vec<_>>()).await;
     let mut diagnosis = analysis.diagnosis.clone();
     for (rank, mut cause) in causes.into_iter().take(INCIDENTS_MAX).enumerate() {
         let onset = onsets.get(rank).and_then(Option::as_ref);
         let traffic = onset.and_then(|onset| onset.traffic.as_ref());
         if let Some(traffic) = traffic {
-            let recent = Diagnosis::new(analysis.catalog, traffic, &[], &[]);
+            let recent = Diagnosis::new(analysis.catalog, traffic, analysis.baselines, &[]);
             diagnosis.recount(&recent, &cause.affected.iter().chain([&cause.node]).collect());
             cause.status.recount(recent.node(&cause.node));
         }
@@ -248,11 +280,16 @@ pub(super) async fn add_incidents(source: &impl DiagnosisSource, analysis: Cause
     diagnosis
 }
 
-async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &RootCause, until: u64) -> Option<Onset> {
-    let host = if let NodeKey::External(host) = &cause.node {
-        host.clone()
-    } else {
-        source.service_host(cause.node.service()?)
+async fn find_onset(
+    source: &impl DiagnosisSource,
+    analysis: CauseAnalysis<'_>,
+    cause: &RootCause,
+    until: u64,
+) -> Option<Onset> {
+    let symptom = cause.status.symptom;
+    let host = match cause.callee() {
+        NodeKey::External(host) => host.clone(),
+        callee => source.service_host(callee.service()?),
     };
     let seconds = RAW_RETENTION - MINUTE;
     let request = ObserveRequest {
@@ -267,16 +304,17 @@ async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &Ro
     let steps =
         by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
     // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
-    if cause.status.symptom == Symptom::Endpoints {
+    if symptom == Symptom::Endpoints {
         steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
     }
-    let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
-    let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
-    let suspects = source.suspect_changes(&host, cause.status.symptom, since..since + steps * step).await;
+    let since = onset(symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
+    let steps = if symptom == Symptom::Hung { 2 } else { 1 };
+    let is_absent = symptom == Symptom::Endpoints || analysis.absence(cause).is_some();
+    let suspects = source.suspect_changes(&Fault { host, symptom, is_absent, step: since..since + steps * step }).await;
     // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
     let from = if until >= since + 2 * step { since + step } else { since };
     let traffic = match until.next_multiple_of(step).saturating_sub(from) {
-        seconds @ 1..MINUTE => read_sums(source, catalog, (until, u32::try_from(seconds).ok()?)).await,
+        seconds @ 1..MINUTE => read_sums(source, analysis.catalog, (until, u32::try_from(seconds).ok()?)).await,
         _ => None,
     };
     Some(Onset { since, suspects, traffic })
@@ -286,7 +324,7 @@ async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &Ro
 impl Diagnosis {
     /// The health of `edges` against one baseline, and their incidents without a start time. Inbound edges only provide
     /// timings.
-    pub(crate) fn with_incidents(catalog: &Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
+    pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
         use super::network::Timings;
         let (inbound, edges): (Vec<_>, Vec<_>) = edges.iter().cloned().partition(|edge| edge.inbound);
         let sums = &TrafficSums::new(catalog, &edges);
@@ -321,7 +359,7 @@ mod tests {
     use proto::mesh::{Edge, ObservedProxy, ProxyState, TrafficPeer};
 
     use super::*;
-    use crate::counts::traffic;
+    use crate::{counts::traffic, diagnosis::Catalog};
 
     fn edge(from: &str, to: &str, traffic: Traffic) -> Edge {
         let peer = |app: &str| TrafficPeer { namespace: "default".into(), app: app.into(), ..TrafficPeer::default() };
@@ -443,12 +481,12 @@ mod tests {
 
     #[test]
     fn a_policy_that_denies_one_small_caller_is_the_cause() {
-        let denied = Traffic { client_errors: 100, denied_requests: 100, ..Traffic::default() };
+        let denied = Traffic { outcomes: [(Outcome::Denied.key(), 100)].into(), ..Traffic::default() };
         let denied = Edge { reason: "no ALLOW rule matches".into(), ..edge("payments", "fraud", denied) };
         assert_eq!(
             summaries(&[chain(&traffic(&[(100, 100, 10)])), vec![denied]].concat()),
             [
-                "fraud denies calls: from payments, 100 % of the requests are denied (no ALLOW rule matches); it affects payments, checkout and web."
+                "fraud denies calls: from payments, 100 % of the calls are denied (no ALLOW rule matches); it affects payments, checkout and web."
             ]
         );
     }

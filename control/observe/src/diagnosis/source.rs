@@ -2,7 +2,7 @@
 //!
 //! A member reads them from its cluster. Tests read them from recordings.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use proto::mesh::{ObserveRequest, TrafficResponse};
@@ -10,9 +10,8 @@ use tonic::Status;
 
 use super::{
     catalog::{Catalog, NamespacedName},
-    health::Symptom,
     sums::TrafficSums,
-    suspects::Suspects,
+    suspects::{Fault, Suspects},
 };
 use crate::{ResponseCache, edges::counted_once};
 
@@ -40,8 +39,8 @@ pub(crate) trait DiagnosisSource {
 
     fn service_host(&self, service: &NamespacedName) -> String;
 
-    /// The changes that may have caused an incident of `host`, which began in `step`.
-    async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects>;
+    /// The changes that may have caused a fault.
+    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects>;
 }
 
 /// `None` if the time range cannot be read.
@@ -51,7 +50,8 @@ pub(super) async fn read_sums(
     (until, seconds): TimeRange,
 ) -> Option<TrafficSums> {
     let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
-    Some(TrafficSums::new(catalog, &counted_once(source.reports(request).await.ok()?).edges))
+    let edges = counted_once(source.reports(request).await.ok()?).edges;
+    Some(TrafficSums { seconds: seconds.into(), ..TrafficSums::new(catalog, &edges) })
 }
 
 /// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, Traffic, TrafficPeer};
+use proto::mesh::{Edge, Outcome, Traffic, TrafficPeer};
 
 use super::catalog::{Catalog, NodeKey};
-use crate::counts::{requests, was_connected};
+use crate::counts::{has_answers, requests};
 
 /// The traffic of a time range, by version and also by service.
 #[derive(Debug, Default)]
@@ -16,6 +16,8 @@ pub struct TrafficSums {
     pub(super) edges: MergedEdges,
     /// By service and instance.
     pub instances: BTreeMap<(NodeKey, String), Traffic>,
+    /// The length of the time range; 0 if it is unknown.
+    pub(super) seconds: u64,
 }
 
 impl TrafficSums {
@@ -51,8 +53,7 @@ impl TrafficSums {
 
     /// The edges between whole services.
     pub(super) fn service_edges(&self) -> impl Iterator<Item = (&NodeKey, &NodeKey, &Traffic)> {
-        let is_version = |node: &NodeKey| matches!(node, NodeKey::Version(..));
-        let whole = self.edges.iter().filter(move |((from, to), _)| !is_version(from) && !is_version(to));
+        let whole = self.edges.iter().filter(|((from, to), _)| !from.is_version() && !to.is_version());
         whole.map(|((from, to), edge)| (from, to, &edge.traffic))
     }
 }
@@ -64,6 +65,8 @@ pub struct MergedEdge {
     pub traffic: Traffic,
     /// Why a request has failed. That of a destination's proxy takes precedence, which alone knows the policy.
     pub(crate) reason: String,
+    /// By outcome: a resource that has caused such a reply.
+    pub reply_sources: BTreeMap<u64, String>,
     mutual_tls: bool,
     plaintext: bool,
 }
@@ -74,17 +77,19 @@ impl MergedEdge {
         if !edge.reason.is_empty() && (edge.inbound || self.reason.is_empty()) {
             self.reason.clone_from(&edge.reason);
         }
+        self.reply_sources.extend(edge.reply_sources.clone());
         self.mutual_tls |= edge.mutual_tls;
-        self.plaintext |= !edge.mutual_tls && was_connected(&traffic);
+        self.plaintext |= !edge.mutual_tls && has_answers(&traffic);
         self.traffic.add(&traffic);
     }
 
     /// Adds the traffic of another edge, as when their nodes are merged.
     pub fn merge(&mut self, other: &Self) {
-        let has_denials = other.traffic.denied_requests + other.traffic.denied_connections > 0;
+        let has_denials = other.traffic.count(Outcome::Denied) > 0;
         if !other.reason.is_empty() && (has_denials || self.reason.is_empty()) {
             self.reason.clone_from(&other.reason);
         }
+        self.reply_sources.extend(other.reply_sources.clone());
         self.mutual_tls |= other.mutual_tls;
         self.plaintext |= other.plaintext;
         self.traffic.add(&other.traffic);

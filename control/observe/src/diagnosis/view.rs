@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -17,12 +16,12 @@ use super::{
     Diagnosis,
     catalog::{Catalog, NamespacedName, NodeKey},
     causes::CauseAnalysis,
-    health::{HealthStatus, Symptom},
+    health::HealthStatus,
     incidents::add_incidents,
     network::Timings,
     source::{BaselineCache, DiagnosisSource, TimeRange, baselines},
     sums::{TrafficSums, merged_edges},
-    suspects::Suspects,
+    suspects::{Fault, Suspects},
 };
 use crate::{Observer, ResponseCache, edges::both_sides, history::MINUTE, report::unix_time, visibility};
 
@@ -151,8 +150,8 @@ impl DiagnosisSource for Observer {
         self.host_of(service)
     }
 
-    async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects> {
-        self.if_store_responds(Box::pin(self.suspects(host, symptom, step))).await?
+    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects> {
+        self.if_store_responds(Box::pin(self.suspects(fault))).await?
     }
 }
 
@@ -169,12 +168,13 @@ pub(crate) async fn diagnose(
     let earlier = u64::from(seconds).saturating_sub(MINUTE);
     let sum =
         |edges: &[Edge], inbound: &[Edge]| (TrafficSums::new(catalog, edges), Timings::new(catalog, edges, inbound));
-    let (sums, timings) = if is_live && earlier > 0 {
+    let (mut sums, timings) = if is_live && earlier > 0 {
         let (last_minute, inbound) = both_sides(source.reports(ObserveRequest::default()).await?);
         sum(&last_minute.edges, &inbound)
     } else {
         sum(edges, inbound)
     };
+    sums.seconds = if is_live || seconds == 0 { MINUTE } else { seconds.into() };
     let now = source.now().as_secs();
     let until = if is_live { now } else { until.min(now) };
     let baselines = baselines(source, catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;

@@ -77,6 +77,9 @@ kinds! {
     NO_ENDPOINTS: "MeshServiceWithoutEndpoints", Critical, Some(15), 30,
         "A service is called but has no endpoints, or all its proxies are disconnected.",
         "Start an instance. 'meshstore mesh status' says why a running one gets no requests.";
+    PROVIDER_FAILING: "MeshProviderFailing", Critical, Some(75), 30,
+        "Proxies reject calls, because an authorizer, an identity provider, a rate limit service or a script fails.",
+        "Check that provider, and its address and CA in the resource that the problem names.";
     SERVICE_FAILING: "MeshServiceFailing", Critical, Some(75), 30,
         "A service is the cause of an incident, and more than 10 % of its requests fail, hang or are denied.",
         "See the calls with 'meshstore mesh requests --failed', and recent changes with 'meshstore mesh history'.";
@@ -114,7 +117,7 @@ kinds! {
         "The last attempt of a scheduled backup has failed.",
         "Check the bucket, its credentials and the passphrase file. The server keeps trying.";
     SERVICE_DEGRADED: "MeshServiceDegraded", Warning, Some(120), 30,
-        "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx.",
+        "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx far more often than usual.",
         "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'.";
     HANDSHAKES_FAILING: "MeshHandshakesFailing", Warning, Some(120), 30,
         "Most TLS handshakes of a gateway fail, and at least 10 in a minute.",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::ObjectiveState;
+use proto::mesh::{ObjectiveState, Outcome};
 use types::names::service_of_host;
 
 use super::{kinds, list::Problems, observations::Observations};
@@ -26,13 +26,13 @@ pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Pr
 }
 
 fn check_incidents(MeshView { catalog, diagnosis, .. }: &MeshView, found: &mut Problems) {
-    let declared: BTreeSet<_> = catalog.declared().collect();
+    let declared: BTreeSet<_> = catalog.declared().map(|node| node.id()).collect();
     let mut unhealthy = BTreeMap::new();
     for (node, status) in diagnosis.nodes.iter().filter(|(_, status)| status.is_unhealthy()) {
         let kinds: &[_] = match (status.health, status.symptom) {
             (_, Symptom::Slo) => continue,
-            // A 4xx status is a client error, and any client of a gateway can cause one.
-            (Health::Degraded, _) | (_, Symptom::ClientErrors) => &[kinds::SERVICE_DEGRADED],
+            (_, Symptom::Replies(Outcome::ProviderFailed)) => &[kinds::PROVIDER_FAILING],
+            (Health::Degraded, _) => &[kinds::SERVICE_DEGRADED],
             (Health::Down, _) => &[kinds::NO_ENDPOINTS, kinds::SERVICE_FAILING, kinds::SERVICE_DEGRADED],
             _ => &[kinds::SERVICE_FAILING, kinds::SERVICE_DEGRADED],
         };
@@ -43,12 +43,19 @@ fn check_incidents(MeshView { catalog, diagnosis, .. }: &MeshView, found: &mut P
         unhealthy.insert(node.id(), (node, kinds[0]));
     }
     for Incident { summary, cause, affected, since, .. } in &diagnosis.incidents {
-        let problem = if let Some((node, kind)) = unhealthy.get(&cause.id) {
+        let problem = if let Some(&(node, kind)) = unhealthy.get(&cause.id) {
+            let worst_affected = affected.iter().map(|node| node.health).max().unwrap_or_default();
             // A workload can invent the services that it calls. Those count only if a caller is unhealthy, too.
-            let is_real = declared.contains(node)
-                || cause.kind == NodeKind::Gateway
-                || affected.iter().any(|node| node.health >= Health::Degraded);
-            found.add(if is_real { kind } else { kinds::CALLS_UNHEALTHY }, &node.subject(), summary)
+            let is_real =
+                declared.contains(&cause.id) || cause.kind == NodeKind::Gateway || worst_affected >= Health::Degraded;
+            if kind == kinds::PROVIDER_FAILING && (is_real || affected.iter().any(|node| declared.contains(&node.id))) {
+                found.add(kind, &[("resource", node.name())], summary)
+            } else if kind == kinds::SERVICE_DEGRADED && worst_affected == Health::Down {
+                // The cause replaces the critical problem of the service that is down.
+                found.add(kinds::SERVICE_FAILING, &node.subject(), summary)
+            } else {
+                found.add(if is_real { kind } else { kinds::CALLS_UNHEALTHY }, &node.subject(), summary)
+            }
         } else if cause.kind == NodeKind::Host {
             found.add(kinds::HOST_UNHEALTHY, &[("host", &cause.name)], summary)
         } else {
@@ -71,7 +78,8 @@ fn check_other_calls(MeshView { diagnosis, .. }: &MeshView, found: &mut Problems
     let affected: BTreeSet<_> = affected.map(|node| &node.id).collect();
     for ((from, to), status) in diagnosis.edges.iter().filter(|(_, status)| status.is_unhealthy()) {
         let [source, callee] = [from, to].map(|node| node.clone().without_version());
-        if diagnosis.node(&callee).is_unhealthy() || affected.contains(&callee.id()) {
+        let is_of_provider = status.symptom == Symptom::Replies(Outcome::ProviderFailed);
+        if is_of_provider || diagnosis.node(&callee).is_unhealthy() || affected.contains(&callee.id()) {
             continue;
         }
         let version = if *to == callee { String::new() } else { format!(" {}", to.name()) };

@@ -81,6 +81,12 @@ groups:
     keep_firing_for: 30s
     labels: {severity: critical}
     annotations: {summary: "A service is called but has no endpoints, or all its proxies are disconnected.", description: "Start an instance. 'meshstore mesh status' says why a running one gets no requests."}
+  - alert: MeshProviderFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProviderFailing"}) == 1
+    for: 75s
+    keep_firing_for: 30s
+    labels: {severity: critical}
+    annotations: {summary: "Proxies reject calls, because an authorizer, an identity provider, a rate limit service or a script fails.", description: "Check that provider, and its address and CA in the resource that the problem names."}
   - alert: MeshServiceFailing
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshServiceFailing"}) == 1
     for: 75s
@@ -158,7 +164,7 @@ groups:
     for: 120s
     keep_firing_for: 30s
     labels: {severity: warning}
-    annotations: {summary: "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx.", description: "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'."}
+    annotations: {summary: "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx far more often than usual.", description: "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'."}
   - alert: MeshHandshakesFailing
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshHandshakesFailing"}) == 1
     for: 120s
