@@ -26,6 +26,8 @@ pub enum ProblemSource {
     Registration,
     /// No Service selects the workload as it should.
     Service,
+    /// The same for a workload whose registration creates its Service. It shows only after an attempt to register.
+    RequestedService,
 }
 
 /// The problem of a server that `meshstore run` has started in the host's network namespace.
@@ -44,6 +46,24 @@ impl Problems {
 
     /// The problems of all components, in order.
     pub fn all(&self) -> Vec<String> {
-        self.0.lock().values().flatten().cloned().collect()
+        let problems = self.0.lock();
+        let has_tried_to_register = problems.contains_key(&ProblemSource::Registration);
+        let shown =
+            problems.iter().filter(|(source, _)| has_tried_to_register || **source != ProblemSource::RequestedService);
+        shown.flat_map(|(_, texts)| texts).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_starting_workload_does_not_miss_the_service_that_it_will_create() {
+        let problems = Problems::default();
+        problems.set(ProblemSource::RequestedService, Some("no Service".to_owned()));
+        assert!(problems.all().is_empty());
+        problems.set(ProblemSource::Registration, None);
+        assert_eq!(problems.all(), ["no Service"]);
     }
 }

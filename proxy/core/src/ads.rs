@@ -240,7 +240,7 @@ impl Client {
         self.shared.snapshot.store(built.snapshot.clone());
         self.shared.connections.announce_work();
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
-        let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
+        let unused = |port| format!("no Service uses port {port}: check the Service's selector and targetPort");
         let unselected = self.builder.unselected_ports().filter(|_| !self.config.is_in_pod());
         let unselected: Vec<_> = unselected.map(|port| port.to_string()).collect();
         // A Service that the control plane creates comes with the registration.
@@ -251,10 +251,12 @@ impl Client {
             tracing::warn!(
                 port = unselected.join(", "),
                 "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
-                 selector, and the name or number of an --inbound port as a targetPort"
+                 selector, and the name or number of this port as a targetPort"
             );
         }
-        self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
+        let source =
+            if self.config.requests_service() { ProblemSource::RequestedService } else { ProblemSource::Service };
+        self.shared.telemetry.problems.set(source, unselected.into_iter().map(unused));
         self.shared.scripts.retain(|script| built.listeners.iter().any(|listener| listener.has_script(script)));
         let rebind_at = self.listeners.apply(&self.workers, &built);
         self.awaits_dns.send_replace(built.awaits_dns);
