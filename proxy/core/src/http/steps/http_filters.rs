@@ -10,6 +10,7 @@ use filters::{
 };
 use lua::Script;
 use message::known::SERVER;
+use proto::mesh::Outcome;
 use types::rate::Charge;
 
 use super::{encodings, login, route, scripts};
@@ -202,7 +203,9 @@ fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), 
         record.translated_to_grpc();
     }
     let cluster = routed.as_ref().and_then(Routed::forward).map_or("", |(_, entry)| &entry.cluster);
-    let is_denied = matches!(&result, Err(Failure::Filter(reply)) if [401, 403].contains(&reply.status.as_u16()));
+    // Rate limits follow the authorization, so a limited request has passed it.
+    let is_denied =
+        matches!(&result, Err(Failure::Filter(reply)) if reply.denial.is_some() && reply.outcome != Outcome::Limited);
     record.filtered(head, cluster, is_denied || routed.is_none());
     result
 }
