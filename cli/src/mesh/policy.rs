@@ -16,7 +16,7 @@ pub(crate) enum Policy {
     /// Prints least-privilege ALLOW policies for the observed calls, and a default deny; stores nothing
     #[command(after_help = "Examples:
   meshstore mesh policy suggest -n shop > policies.yaml
-  meshstore mesh policy suggest shop/orders --paths --since 6h
+  meshstore mesh policy suggest shop/orders --paths --since 1h
   meshstore mesh policy suggest | meshstore mesh plan -f -")]
     Suggest(SuggestArgs),
 }
@@ -28,19 +28,22 @@ pub(crate) struct SuggestArgs {
     /// Only for this namespace [default: all]
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Use the calls in this time window, up to 6h
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse_ttl)]
-    since: Duration,
+    /// Use the calls in this time window, up to 720h, or 6h with --paths [default: all that are kept]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_ttl)]
+    since: Option<Duration>,
     /// Also restrict methods and paths
     #[arg(long)]
     paths: bool,
+    /// Print policies even if calls of the time window were not recorded
+    #[arg(long)]
+    allow_gaps: bool,
     #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl Policy {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self::Suggest(SuggestArgs { service, namespace, since, paths, admin }) = self;
+        let Self::Suggest(SuggestArgs { service, namespace, since, paths, allow_gaps, admin }) = self;
         let (namespace, service) = match service.as_deref() {
             Some(name) => name.split_once('/').unwrap_or((namespace.as_deref().unwrap_or("default"), name)),
             None => (namespace.as_deref().unwrap_or_default(), ""),
@@ -48,8 +51,9 @@ impl Policy {
         let request = SuggestRequest {
             namespace: namespace.to_owned(),
             service: service.to_owned(),
-            seconds: seconds(since),
+            seconds: since.map_or(0, seconds),
             paths,
+            allow_gaps,
         };
         let yaml = admin.reader().await?.mesh_suggest_policies(request).await.map_err(failed)?;
         Ok(io::stdout().lock().write_all(yaml.as_bytes())?)

@@ -23,4 +23,4 @@ mod walk;
 
 pub use call::{ExplainError, explain};
 pub use plan::{Impact, plan};
-pub use suggest::suggest;
+pub use suggest::{callee_key, suggest, used_port};

@@ -4,7 +4,10 @@
 //!   gets its sender into the policy of another workload.
 //! - A path or method that a policy would read as a pattern is never written: the caller has chosen it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use compiler::{CompiledMesh, NodeType, Proxy};
 use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
@@ -13,7 +16,7 @@ use resources::{
     kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL},
 };
 use serde_json::json;
-use types::{SpiffeId, names::ClusterName, printable};
+use types::{SpiffeId, names::ClusterName, printable, rfc3339};
 
 use crate::proxies::{Proxies, display_name};
 
@@ -26,6 +29,8 @@ struct Operations {
     paths: BTreeMap<String, BTreeSet<String>>,
     /// Some are TCP, or have no recorded path.
     has_others: bool,
+    /// In seconds of Unix time; 0 if that is unknown.
+    last_use: u64,
 }
 
 /// The calls to the workloads of one Service, or to one gateway.
@@ -33,7 +38,7 @@ struct Operations {
 struct Callee {
     is_gateway: bool,
     /// By principal and port. The principal is empty for callers without one.
-    callers: BTreeMap<String, BTreeMap<u32, Operations>>,
+    callers: BTreeMap<String, BTreeMap<u16, Operations>>,
     notes: BTreeSet<String>,
 }
 
@@ -44,8 +49,7 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
     let mut unselectable = BTreeSet::new();
     for ProxyCalls { proxy, calls, .. } in reported {
         let proxy = Proxy::from(proxy.clone().unwrap_or_default());
-        let is_gateway = proxy.node_type == NodeType::Gateway;
-        let mut calls = calls.iter().filter(|call| (call.inbound || is_gateway) && !call.rejected).peekable();
+        let mut calls = calls.iter().filter_map(|call| Some((call, used_port(&proxy, call)?))).peekable();
         if calls.peek().is_none() || !["", &proxy.namespace].contains(&&*request.namespace) {
             continue;
         }
@@ -54,7 +58,7 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
             continue;
         };
         let callee = callees.entry((proxy.namespace.clone(), name.clone(), selector)).or_default();
-        callee.is_gateway = is_gateway;
+        callee.is_gateway = proxy.node_type == NodeType::Gateway;
         let mut existing = compiled.allow_policies_of(&proxy);
         existing.retain(|policy| !policy.ends_with("/default-deny") && !policy.ends_with(&format!("/{name}-observed")));
         callee.notes.extend(
@@ -62,11 +66,11 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
                 .iter()
                 .map(|policy| format!("ALLOW policies are additive: this one bypasses the conditions of {policy}.")),
         );
-        for call in calls {
+        for (call, port) in calls {
             // An Envoy gateway does not report the port, so all of its listeners count.
-            let ports = if call.port == 0 { listener_ports(compiled, &proxy) } else { vec![call.port] };
+            let ports = if port == 0 { listener_ports(compiled, &proxy) } else { vec![port] };
             for port in ports {
-                callee.add(&ReportedCall { port, ..call.clone() }, request.paths);
+                callee.add(call, port, request.paths);
             }
         }
     }
@@ -77,10 +81,14 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
         lines.push(comment("No calls were observed, so there is nothing to suggest."));
         return lines.join("\n") + "\n";
     }
+    let mut counts = BTreeMap::<_, usize>::new();
     for ((namespace, name, selector), callee) in &callees {
+        // A workload that has left its Service is selected by its label `app`, which may be the Service's name.
+        let count = *counts.entry((namespace, name)).and_modify(|count| *count += 1).or_insert(1);
+        let suffix = if count == 1 { String::new() } else { format!("-{count}") };
         lines.push("---".to_owned());
         lines.extend(callee.notes.iter().map(|note| comment(note)));
-        lines.push(header(&format!("{name}-observed"), namespace));
+        lines.push(header(&format!("{name}{suffix}-observed"), namespace));
         lines.push(format!("spec:\n  selector:\n    matchLabels: {}\n  action: ALLOW\n  rules:", json!(selector)));
         callee.rules(request.paths, &mut lines);
     }
@@ -91,6 +99,25 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
         lines.push(header("default-deny", namespace) + "\nspec: {}");
     }
     lines.join("\n") + "\n"
+}
+
+/// The port that a policy of `proxy` has to open for a call that the proxy has reported; 0 if that is unknown. `None`
+/// for an outbound call, and for a rejected one.
+pub fn used_port(proxy: &Proxy, call: &ReportedCall) -> Option<u16> {
+    if call.rejected || !(call.inbound || proxy.node_type == NodeType::Gateway) {
+        return None;
+    }
+    match ClusterName::parse(&call.cluster) {
+        Some(ClusterName::Inbound(port @ 1..)) => Some(port),
+        _ => call.port.try_into().ok(),
+    }
+}
+
+/// What the proxies have in common that get the same policy. A new version or instance of a workload has the same key.
+pub fn callee_key(compiled: &CompiledMesh, proxy: &Proxy) -> String {
+    let services: BTreeSet<_> = compiled.hosts_of(proxy).iter().map(|host| host.id().name.clone()).collect();
+    let name = selector(compiled, proxy, "").map_or_else(|| display_name(proxy), |(name, _)| name);
+    json!([proxy.namespace, proxy.service_account, name, services]).to_string()
 }
 
 /// The name and the selector of a proxy's policy. They come from its verified labels, never from its report.
@@ -111,19 +138,15 @@ fn selector(compiled: &CompiledMesh, proxy: &Proxy, service: &str) -> Option<(St
     Some((value.to_ascii_lowercase().replace('_', "-"), [(key.clone(), value.clone())].into()))
 }
 
-fn listener_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Vec<u32> {
+fn listener_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Vec<u16> {
     let xds = Proxies::new(compiled, &[], &[]).xds(proxy);
-    xds.listeners.iter().flatten().map(|(_, listener)| listener.address.port().into()).collect()
+    xds.listeners.iter().flatten().map(|(_, listener)| listener.address.port()).collect()
 }
 
 impl Callee {
-    fn add(&mut self, call: &ReportedCall, with_paths: bool) {
+    fn add(&mut self, call: &ReportedCall, port: u16, with_paths: bool) {
         let id = SpiffeId::parse(&call.principal).ok();
         let principal = id.map(|id| id.to_string().trim_start_matches("spiffe://").to_owned()).unwrap_or_default();
-        let port = match ClusterName::parse(&call.cluster) {
-            Some(ClusterName::Inbound(port @ 1..)) => port.into(),
-            _ => call.port,
-        };
         if principal.is_empty() && !self.is_gateway {
             self.notes.insert(format!(
                 "WARNING: callers without an identity use port {port}, so a rule opens it to all plaintext. Give them a sidecar, and remove it."
@@ -137,6 +160,7 @@ impl Callee {
             return;
         }
         let operations = self.callers.entry(principal).or_default().entry(port).or_default();
+        operations.last_use = operations.last_use.max(call.last_seen);
         if call.method.is_empty() || !call.path.starts_with('/') {
             operations.has_others = true;
             if with_paths && call.http {
@@ -162,7 +186,10 @@ impl Callee {
                 _ => format!("  - from:\n    - source: {{principals: {}}}\n    to:", json!([principal])),
             };
             for (port, operations) in ports {
-                lines.push(from.clone());
+                lines.push(match operations.last_use {
+                    0 => from.clone(),
+                    time => format!("{from}  # last used {}", rfc3339(UNIX_EPOCH + Duration::from_secs(time))),
+                });
                 let ports = format!("ports: [\"{port}\"]");
                 if !with_paths || operations.has_others {
                     lines.push(format!("    - operation: {{{ports}}}"));

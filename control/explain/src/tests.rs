@@ -328,6 +328,28 @@ fn suggested_policies_allow_the_observed_calls_and_no_others() {
 }
 
 #[test]
+fn a_rule_has_the_time_of_its_last_use() {
+    let mut reported = reported();
+    let earlier = ReportedCall { last_seen: 60, ..reported[2].calls[0].clone() };
+    reported[2].calls[0].last_seen = 120;
+    reported[2].calls.push(earlier);
+    let yaml = suggest(&compile(""), &SuggestRequest::default(), &reported, &[]);
+    assert_eq!(compiler::testing::errors(&base(), &yaml), [], "{yaml}");
+    assert!(yaml.matches("last used").count() == 1 && yaml.contains("# last used 1970-01-01T00:02:00Z"), "{yaml}");
+}
+
+#[test]
+fn a_workload_that_has_left_its_service_gets_a_policy_with_another_name() {
+    let mut reported = reported();
+    let mut current = reported[2].clone();
+    current.proxy.as_mut().unwrap().labels.insert("version".to_owned(), "v2".to_owned());
+    reported.push(current);
+    let only_v2 = service("orders", "{name: http, port: 80}").replace("app: orders", "app: orders, version: v2");
+    let yaml = suggest(&compile(&only_v2), &SuggestRequest::default(), &reported, &[]);
+    assert!(yaml.contains("orders-observed") && yaml.contains("orders-2-observed"), "{yaml}");
+}
+
+#[test]
 fn a_caller_cannot_put_a_wildcard_into_a_policy() {
     let mut reported = reported();
     reported[2].calls[0].path = "/*".to_owned();

@@ -16,7 +16,7 @@ use resources::kinds::workload_entry::is_internal_label;
 use types::{SpiffeId, names::ClusterName};
 
 /// How long a call is kept, in seconds.
-const RETENTION: u64 = 6 * 60 * 60;
+pub(crate) const RETENTION: u64 = 6 * 60 * 60;
 /// The resolution of the counts, in seconds.
 const BUCKET: u64 = 5 * 60;
 /// The calls with details of one edge.

@@ -1,13 +1,15 @@
 //! The service `Explain`: collects what all members have observed, and evaluates it with the crate `explain`.
 //!
 //! - Calls of viewers and editors wait in the queues of the mesh API, and a plan has a time limit.
-//! - A response says which calls it may lack.
+//! - A response says which calls it may lack. Policies are not suggested from a time range with a gap, unless the
+//!   request allows that.
 //! - An editor sees only the paths that it could tap: those of its own namespaces.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use compiler::{CompiledMesh, Proxy};
@@ -19,9 +21,16 @@ use proto::mesh::{
     observe_client::ObserveClient,
 };
 use tonic::{Request, Response, Status};
-use types::{UserRole, names::ClusterName};
+use types::{UserRole, names::ClusterName, rfc3339, rounded_duration};
 
-use crate::{Observer, counts::requests, report::unix_time, visibility};
+use crate::{
+    Observer, calls,
+    counts::requests,
+    history::{RAW_RESOLUTION, TRAFFIC_RETENTION},
+    last_uses::{PAUSE_SECONDS_MAX, UseTable},
+    report::unix_time,
+    visibility,
+};
 
 /// The most affected calls in a response. The worst come first.
 const AFFECTED_CALLS_MAX: usize = 2000;
@@ -31,6 +40,15 @@ const AFFECTED_CALLS_MAX: usize = 2000;
 pub struct ExplainService {
     state: Arc<Observer>,
     api: MeshApi,
+}
+
+/// The proxies and calls of all members.
+struct ClusterCalls {
+    reported: Vec<ProxyCalls>,
+    /// Why some calls may be missing.
+    gaps: Vec<String>,
+    /// For how long every member has its calls; 0 if one does not respond.
+    recorded_seconds: u64,
 }
 
 impl Observer {
@@ -71,7 +89,7 @@ impl ExplainService {
             let text = "this login explains only calls within its namespaces: name the caller as NAMESPACE/NAME, and an existing Service";
             return Err(Status::permission_denied(text));
         }
-        let ((reported, _), states) = tokio::join!(self.state.all_calls(0), self.state.all_proxies());
+        let (ClusterCalls { reported, .. }, states) = tokio::join!(self.state.all_calls(0), self.state.all_proxies());
         let steps = blocking(move || explain::explain(&compiled, &request, &reported, &states.proxies)).await?;
         Ok(ExplainResponse { steps: steps.map_err(|error| Status::invalid_argument(error.to_string()))? })
     }
@@ -82,7 +100,8 @@ impl ExplainService {
         let Some(Preview { before, after, diffs }) = preview else {
             return Ok(PlanResponse { result: Some(result), ..PlanResponse::default() });
         };
-        let (mut reported, mut gaps) = self.observed(&author, &before, seconds).await?;
+        let calls = self.state.all_calls(seconds).await;
+        let (mut reported, mut gaps) = self.observed(&author, &before, calls, seconds).await?;
         visibility::calls(author.namespaces(), &mut reported);
         let hidden =
             reported.iter().flat_map(|one| &one.proxy).filter(|proxy| !author.namespaces().contains(&proxy.namespace));
@@ -118,23 +137,41 @@ impl ExplainService {
 
     async fn suggest_as(self, user: Caller, request: SuggestRequest) -> Result<SuggestResponse, Status> {
         let compiled = self.api.compiled().await?;
-        let (reported, gaps) = self.observed(&user, &compiled, request.seconds).await?;
-        let window = format!(
-            "From the calls of the last {}. Rarer ones, such as those of a nightly job, are missing.",
-            duration(request.seconds.into())
-        );
-        let notes: Vec<_> = [window].into_iter().chain(gaps.iter().map(|gap| format!("Incomplete: {gap}."))).collect();
+        let mut missing = BTreeSet::from_iter(self.state.merge_last_uses().await);
+        let table = self.state.last_uses.lock().table().clone();
+        let now = unix_time().as_secs();
+        // The traffic history may be older than the table, for example after an upgrade.
+        let first_report = table.first_report().into_iter().chain(self.state.archive.first_end()).min();
+        let range = range_start(&request, first_report.unwrap_or(now), now)?..now;
+        // The members evaluate the range a little later.
+        let seconds = u32::try_from((now - range.start + RAW_RESOLUTION).min(retention(&request))).unwrap_or(u32::MAX);
+        let calls = self.state.all_calls(if request.paths { seconds } else { 0 }).await;
+        let gaps = gaps_of(&request, &range, &table, calls.recorded_seconds);
+        if !gaps.is_empty() && !request.allow_gaps {
+            return Err(Status::failed_precondition(format!(
+                "the policies could deny calls that were not recorded: {}. Give a shorter --since, or --allow-gaps",
+                gaps.join("; ")
+            )));
+        }
+        let (mut reported, others) = self.observed(&user, &compiled, calls, seconds).await?;
+        if !request.paths {
+            reported.extend(table.into_calls(range.start));
+        }
+        missing.extend(gaps.into_iter().chain(others));
+        let window = format!("From the calls since {}. Rarer ones are missing.", date(range.start));
+        let notes: Vec<_> =
+            [window].into_iter().chain(missing.iter().map(|gap| format!("Incomplete: {gap}."))).collect();
         Ok(SuggestResponse { yaml: blocking(move || explain::suggest(&compiled, &request, &reported, &notes)).await? })
     }
 
-    /// The calls of the whole cluster as `user` may see them, and why some may be missing.
+    /// The calls as `user` may see them, with those of Envoys in the last `seconds`, and why some may be missing.
     async fn observed(
         &self,
         user: &Caller,
         compiled: &Arc<CompiledMesh>,
+        ClusterCalls { mut reported, mut gaps, .. }: ClusterCalls,
         seconds: u32,
     ) -> Result<(Vec<ProxyCalls>, Vec<String>), Status> {
-        let (mut reported, mut gaps) = self.state.all_calls(seconds).await;
         let sees = |namespace: &str| user.sees_requests(namespace, &compiled.snapshot);
         if !sees("") {
             redact_other_namespaces(&mut reported, sees);
@@ -161,8 +198,8 @@ impl Observer {
         self.calls.lock().query(&connected, seconds.into(), unix_time().as_secs())
     }
 
-    /// The proxies and calls of all members, and why some may be missing.
-    async fn all_calls(&self, seconds: u32) -> (Vec<ProxyCalls>, Vec<String>) {
+    /// The proxies of all members, and their calls of the last `seconds`.
+    async fn all_calls(&self, seconds: u32) -> ClusterCalls {
         let send = |mut client: ObserveClient<_>, request| async move { client.calls(request).await };
         let request = ObserveRequest { seconds, ..ObserveRequest::default() };
         let others = Box::pin(self.others.fan_out(self.other_members(), &request, send)).await;
@@ -170,7 +207,9 @@ impl Observer {
         let own = (self.local_server.server.name.clone(), Ok(self.own_calls(seconds)));
         let mut all = Vec::new();
         let mut gaps = Vec::new();
+        let mut shortest = u64::MAX;
         for (member, response) in others.chain([own]) {
+            shortest = shortest.min(response.as_ref().map_or(0, |response| response.recorded_seconds));
             match response {
                 Ok(CallsResponse { proxies, dropped, recorded_seconds }) => {
                     all.extend(proxies);
@@ -189,8 +228,41 @@ impl Observer {
                 Err(problem) => gaps.push(format!("the member {member} {problem}")),
             }
         }
-        (all, gaps)
+        ClusterCalls { reported: all, gaps, recorded_seconds: shortest }
     }
+}
+
+/// For how many seconds the members keep what a suggestion needs.
+fn retention(request: &SuggestRequest) -> u64 {
+    if request.paths { calls::RETENTION } else { TRAFFIC_RETENTION.as_secs() }
+}
+
+/// From when the calls count for a suggestion. By default that is all that the members remember.
+fn range_start(request: &SuggestRequest, first_report: u64, now: u64) -> Result<u64, Status> {
+    let retention = retention(request);
+    match u64::from(request.seconds) {
+        0 => Ok(first_report.clamp(now.saturating_sub(retention), now)),
+        seconds if seconds <= retention => Ok(now.saturating_sub(seconds)),
+        _ => Err(Status::invalid_argument("--since is at most 720h, and with --paths at most 6h")),
+    }
+}
+
+/// Why policies from the calls of `range` could deny calls of that time. `paths_seconds`: for how long every member has
+/// the paths.
+fn gaps_of(request: &SuggestRequest, range: &Range<u64>, table: &UseTable, paths_seconds: u64) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if let [earlier @ .., last] = table.gaps(range).as_slice() {
+        let more = if earlier.is_empty() { "" } else { ", and at earlier times" };
+        gaps.push(format!("no member has recorded calls from {} to {}{more}", date(last.start), date(last.end)));
+    }
+    if request.paths && (range.end - range.start).saturating_sub(paths_seconds) > PAUSE_SECONDS_MAX {
+        let known = duration(paths_seconds);
+        gaps.push(format!("a member has restarted or does not respond, so only the last {known} have all paths"));
+    }
+    if !request.paths && table.has_dropped(&request.namespace, range.start) {
+        gaps.push("some callers and ports were beyond the limit calls-max or account-calls-max".to_owned());
+    }
+    gaps
 }
 
 /// Removes method, authority and path from the calls that neither come from nor go to a granted namespace.
@@ -249,7 +321,11 @@ fn add_calls_of_envoys(compiled: &CompiledMesh, reported: &mut [ProxyCalls], edg
 }
 
 fn duration(seconds: u64) -> String {
-    if seconds < 120 { format!("{seconds} s") } else { format!("{} min", seconds / 60) }
+    rounded_duration(Duration::from_secs(seconds))
+}
+
+fn date(seconds: u64) -> String {
+    rfc3339(UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
 fn count(number: usize) -> u32 {
@@ -267,6 +343,31 @@ mod tests {
     use proto::mesh::ProxyProperties;
 
     use super::*;
+
+    #[test]
+    fn the_default_range_of_a_suggestion_begins_with_the_first_report() {
+        const NOW: u64 = 1_800_000_000;
+        let age = |seconds, paths, first_report| {
+            let request = SuggestRequest { seconds, paths, ..SuggestRequest::default() };
+            range_start(&request, first_report, NOW).ok().map(|start| NOW - start)
+        };
+        assert_eq!([age(0, false, NOW - 9), age(0, false, NOW + 9), age(60, false, NOW)], [9, 0, 60].map(Some));
+        assert_eq!([age(0, false, 0), age(0, true, 0)], [30 * 24 * 3600, 6 * 3600].map(Some));
+        assert_eq!([age(7 * 3600, true, 0), age(u32::MAX, false, 0)], [None, None]);
+    }
+
+    #[test]
+    fn the_restart_of_a_member_is_a_gap_only_for_paths() {
+        let mut uses = crate::last_uses::LastUses::new(1, 1);
+        for minute in 0..=60 {
+            uses.record_reporting(minute * 60);
+        }
+        let gaps = |paths, paths_seconds| {
+            let request = SuggestRequest { paths, ..SuggestRequest::default() };
+            gaps_of(&request, &(0..3600), uses.table(), paths_seconds).len()
+        };
+        assert_eq!([gaps(false, 0), gaps(true, 3300), gaps(true, 3299)], [0, 0, 1]);
+    }
 
     #[test]
     fn an_editor_sees_only_the_paths_from_and_to_its_namespaces() {

@@ -8,6 +8,7 @@
 mod archive;
 mod block;
 mod buckets;
+pub(crate) mod file;
 mod query;
 mod rollup;
 mod segment;
@@ -33,7 +34,7 @@ use types::SpiffeId;
 use self::{buckets::TimeBuckets, segment::Segment, totals::CumulativeCounters};
 use crate::{counts::requests, workload_names::remove_instance};
 
-pub(crate) use archive::Archive;
+pub(crate) use archive::{Archive, LAST_USES_FILE};
 pub(crate) use query::TrafficQuery;
 pub use query::{QueryRange, query_range};
 pub(crate) use tiers::{HOUR, Inventory, MINUTE, RAW_RETENTION, SegmentName};

@@ -24,6 +24,7 @@ mod explain_service;
 pub mod fuzzing;
 mod history;
 mod inferred;
+mod last_uses;
 #[cfg(test)]
 mod load_test;
 mod metrics;
@@ -73,6 +74,7 @@ use self::{
     cluster::MemberClients,
     diagnosis::ViewCaches,
     history::{Archive, Capacity, History},
+    last_uses::LastUses,
     objectives::SloStates,
     problems::Evaluations,
     proxies::ProxyReports,
@@ -231,6 +233,7 @@ pub struct Observer {
     archive: Arc<Archive>,
     long_queries: Arc<Semaphore>,
     calls: Mutex<CallHistory>,
+    last_uses: Mutex<LastUses>,
     supervisor: Supervisor,
     evaluations: Evaluations,
     views: ViewCaches,
@@ -250,6 +253,8 @@ impl Observer {
         let now = unix_time().as_secs();
         let archive =
             Archive::open(config.traffic_directory, &local_server.member, capacity, limits.history_disk_bytes_max, now);
+        let mut last_uses = LastUses::new(limits.calls_max, limits.account_calls_max);
+        last_uses.merge(persistence::load_last_uses(&archive));
         let backends = backends::ExportSettings {
             member: local_server.server.name.clone(),
             directory: telemetry_directory,
@@ -281,6 +286,7 @@ impl Observer {
             archive: Arc::new(archive),
             long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
             calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
+            last_uses: Mutex::new(last_uses),
             supervisor: config.supervisor,
             evaluations: Evaluations::default(),
             clients,
@@ -297,6 +303,8 @@ impl Observer {
         tasks.spawn_restarting("traffic-history", move || persistence::save(Arc::clone(&shared)));
         let shared = Arc::clone(self);
         tasks.spawn_restarting("traffic-replication", move || persistence::replicate(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("last-uses", move || persistence::keep_last_uses(Arc::clone(&shared)));
         let shared = Arc::clone(self);
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
         let shared = Arc::clone(self);

@@ -1,4 +1,4 @@
-//! Saves the traffic history, and replicates it between members.
+//! Saves the traffic history and the last uses of ports, and replicates both between members.
 //!
 //! - Each member pulls the segments that it lacks from all others, those of its own and of lost origins too. So a new
 //!   member gets the whole history, and a corrupt file is restored.
@@ -22,12 +22,15 @@ use tracing::{info, warn};
 use crate::{
     Observer,
     cluster::MemberQueryError,
-    history::{Archive, Inventory, SegmentName},
+    history::{Archive, Inventory, LAST_USES_FILE, SegmentName, file},
+    last_uses::UseTable,
     report::unix_time,
 };
 
 /// Keeps a limit of 0 from causing a busy loop.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The whole table of last uses is copied and written, so that happens less often than for the traffic.
+const LAST_USES_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why a segment was not copied.
 #[derive(Debug, thiserror::Error)]
@@ -81,13 +84,72 @@ pub(crate) async fn replicate(observe: Arc<Observer>) {
     }
 }
 
+/// The last uses that this member has saved. If the file is lost, the other members restore them.
+pub(crate) fn load_last_uses(archive: &Archive) -> UseTable {
+    archive.read_last_uses().and_then(|content| file::decode(&content)).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            warn!(file = LAST_USES_FILE, %error, "cannot read a file of the traffic history");
+        }
+        UseTable::default()
+    })
+}
+
+/// Merges the last uses of all members, and saves them. Runs until dropped.
+pub(crate) async fn keep_last_uses(observe: Arc<Observer>) {
+    let mut was_failing = false;
+    loop {
+        sleep(LAST_USES_INTERVAL).await;
+        observe.merge_last_uses().await;
+        let saved = observe.save_last_uses().await;
+        if let (Err(error), false) = (&saved, was_failing) {
+            warn!(file = LAST_USES_FILE, %error, "cannot save a file of the traffic history, will retry");
+        }
+        was_failing = saved.is_err();
+    }
+}
+
 impl Observer {
     /// Saves all traffic, that of the current bucket too. For a member that stops.
     pub(crate) async fn save_history(&self) {
         let buckets = self.history.lock().close();
-        if let Err(error) = self.on_disk(move |archive| archive.save(&buckets)).await {
+        let saved = self.on_disk(move |archive| archive.save(&buckets)).await;
+        if let Err(error) = saved.and(self.save_last_uses().await) {
             warn!(%error, "cannot save the last traffic");
         }
+    }
+
+    async fn save_last_uses(&self) -> io::Result<()> {
+        let table = self.last_uses.lock().table().clone();
+        self.on_disk(move |archive| archive.write_last_uses(&file::encode(&table)?)).await
+    }
+
+    /// Brings the last uses up to date with those of the other members. Returns why some may be missing.
+    pub(crate) async fn merge_last_uses(&self) -> Vec<String> {
+        let send = |mut client: ObserveClient<_>, _| async move {
+            client.get_segment(GetSegmentRequest { name: LAST_USES_FILE.to_owned() }).await
+        };
+        let limit = self.limits.history_query_timeout;
+        let request = ObserveRequest::default();
+        let mut problems = Vec::new();
+        for (member, response) in
+            Box::pin(self.others.fan_out_within(limit, self.other_members(), &request, send)).await
+        {
+            let Some(GetSegmentResponse { content }) = response else {
+                problems.push(format!("the member {} {}", member.name, member.problem));
+                continue;
+            };
+            match self.on_disk(move |_| file::decode(&content)).await {
+                Ok(table) => self.last_uses.lock().merge(table),
+                Err(error) => problems.push(format!("the member {} sends a corrupt file: {error}", member.name)),
+            }
+        }
+        let now = unix_time().as_secs();
+        // An Envoy sends nothing while it is idle.
+        if !self.connected.verified().is_empty() {
+            self.last_uses.lock().record_reporting(now);
+        }
+        self.last_uses.lock().expire(now);
+        problems
     }
 
     /// The files of this member's traffic history, for the members that replicate them.
@@ -96,11 +158,16 @@ impl Observer {
         ListSegmentsResponse { sizes: sizes.collect() }
     }
 
-    /// The content of a file that [`Self::list_segments`] has named.
+    /// The content of a file that [`Self::list_segments`] has named, or the current table of last uses.
     pub async fn get_segment(&self, text: &str) -> Result<GetSegmentResponse, Status> {
         let not_found = || Status::not_found("this member has no such segment of the traffic history");
-        let name = SegmentName::parse(text).ok_or_else(not_found)?;
-        let content = self.on_disk(move |archive| archive.export(name)).await;
+        let content = if text == LAST_USES_FILE {
+            let table = self.last_uses.lock().table().clone();
+            self.on_disk(move |_| file::encode(&table).map(Some)).await
+        } else {
+            let name = SegmentName::parse(text).ok_or_else(not_found)?;
+            self.on_disk(move |archive| archive.export(name)).await
+        };
         let content = content.map_err(|error| Status::data_loss(format!("cannot read the file: {error}")))?;
         Ok(GetSegmentResponse { content: Bytes::from(content.ok_or_else(not_found)?) })
     }

@@ -95,6 +95,10 @@ impl ReportingProxy {
         if self.proxy.as_ref().is_some_and(|proxy| proxy.pod.is_some()) {
             self.shared.reports.lock().mark_as_pod(key);
         }
+        let compiled = self.shared.connected.configuration().borrow().clone();
+        if let (Some(compiled), Some(proxy)) = (&compiled, &self.proxy) {
+            self.shared.last_uses.lock().record(compiled, proxy, &report.calls, now);
+        }
         let mut calls = self.shared.calls.lock();
         match &self.proxy {
             Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),

@@ -2052,12 +2052,15 @@ pub struct SuggestRequest {
     /// Only for the Service with this name in `namespace`.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Uses the calls of this many seconds before now.
+    /// Uses the calls of this many seconds before now; 0 means all that are kept: 30 days, or 6 hours with `paths`.
     #[prost(uint32, tag = "3")]
     pub seconds: u32,
     /// Also restricts methods and paths.
     #[prost(bool, tag = "4")]
     pub paths: bool,
+    /// Also suggests policies if calls of that time were not recorded. Without it, such a request fails.
+    #[prost(bool, tag = "5")]
+    pub allow_gaps: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SuggestResponse {
@@ -4957,7 +4960,7 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "ListSegments"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns one of these files. Callers need the certificate of a member.
+        /// Returns one of these files, or the last uses of ports. Callers need the certificate of a member.
         pub async fn get_segment(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSegmentRequest>,
@@ -5317,7 +5320,7 @@ pub mod observe_server {
             tonic::Response<super::ListSegmentsResponse>,
             tonic::Status,
         >;
-        /// Returns one of these files. Callers need the certificate of a member.
+        /// Returns one of these files, or the last uses of ports. Callers need the certificate of a member.
         async fn get_segment(
             &self,
             request: tonic::Request<super::GetSegmentRequest>,

@@ -106,7 +106,9 @@ async fn traffic_metrics_and_slos_survive_a_restart_and_the_loss_of_their_member
     cluster.wait_for_voters(3).await;
     let files = |at| -> BTreeSet<_> {
         let entries = fs::read_dir(Path::new(cluster.member(at).data_dir()).join("traffic"));
-        entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+        let names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
+        // Each member writes this file itself, at its own time.
+        names.filter(|name| name != "last-uses.v1").collect()
     };
     eventually("the replicas", || async { (files(0) == files(1) && files(0) == files(2)).then_some(()) }).await;
     has_everything(&cluster, 1).await;

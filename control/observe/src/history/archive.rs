@@ -2,8 +2,8 @@
 //!
 //! Owns: the directory `traffic/` of the data directory.
 //!
-//! - Files are written atomically, and never changed. A corrupt one is deleted with a warning, so that replication
-//!   restores it.
+//! - Files are written atomically, and a segment never changes. A corrupt one is deleted with a warning, so that
+//!   replication restores it.
 //! - The history never takes the last free space of the disk, which the store needs.
 //! - Methods that take a [`TrafficQuery`], or return an [`io::Result`], block on the disk.
 
@@ -30,6 +30,8 @@ use super::{
 
 /// The file with the member's ID and its origin.
 const ORIGIN_FILE: &str = "origin";
+/// The file with the last use of each port by each principal. Its name has the version of its format.
+pub(crate) const LAST_USES_FILE: &str = "last-uses.v1";
 /// Bytes of the disk that stay free, or a fifth of a small disk. That is twice as much as when the store raises
 /// NOSPACE.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
@@ -84,6 +86,21 @@ impl Archive {
 
     pub(crate) fn inventory(&self) -> Inventory {
         self.inventory.lock().clone()
+    }
+
+    /// A time before which the mesh already had traffic. `None` without a segment.
+    pub(crate) fn first_end(&self) -> Option<u64> {
+        self.inventory.lock().0.keys().map(|name| name.end).min()
+    }
+
+    /// The content of [`LAST_USES_FILE`].
+    pub(crate) fn read_last_uses(&self) -> io::Result<Vec<u8>> {
+        fs::read(self.directory.join(LAST_USES_FILE))
+    }
+
+    /// Replaces [`LAST_USES_FILE`].
+    pub(crate) fn write_last_uses(&self, content: &[u8]) -> io::Result<()> {
+        self.write_file(&self.directory.join(LAST_USES_FILE), content)
     }
 
     /// Writes those of the closed buckets that are new.
@@ -226,13 +243,18 @@ impl Archive {
     }
 
     fn write(&self, name: SegmentName, content: &[u8]) -> io::Result<()> {
-        // The lock also keeps two writers of a segment from sharing its temporary file.
+        self.write_file(&self.path(name), content)?;
+        self.inventory.lock().0.insert(name, content.len() as u64);
+        Ok(())
+    }
+
+    fn write_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        // The lock also keeps two writers of a file from sharing its temporary file.
         let mut unsaved_origin = self.unsaved_origin.lock();
         fs::create_dir_all(&self.directory)?;
-        let bytes = content.len() as u64;
         let disk = rustix::fs::statvfs(&self.directory)?;
         let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 5).min(RESERVE_BYTES_MAX);
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve + bytes {
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve + content.len() as u64 {
             let problem = format!("the last {} MiB of the disk are reserved for the store", reserve >> 20);
             return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
         }
@@ -240,13 +262,11 @@ impl Archive {
             tls::write_private(&self.directory.join(ORIGIN_FILE), text.as_bytes())?;
             *unsaved_origin = None;
         }
-        let path = self.path(name);
-        if let Err(error) = tls::write_private(&path, content) {
+        if let Err(error) = tls::write_private(path, content) {
             // If this fails too, the next start removes it.
             fs::remove_file(path.with_added_extension("new")).ok();
             return Err(error);
         }
-        self.inventory.lock().0.insert(name, bytes);
         Ok(())
     }
 
