@@ -20,8 +20,8 @@ cannot unshare --mount mount -t tmpfs tmpfs /mnt && missing+=(mount)
 # A program that is not installed is no missing ability: the tests that need it must fail.
 has podman && cannot runs_container && missing+=(podman)
 has strace && cannot strace -f true && missing+=(strace)
-# Only conda-forge has it.
-has micromamba || has conda || missing+=(minio)
+# Only conda-forge has these.
+has micromamba || has conda || missing+=(minio gitea)
 cannot tests/kubernetes/cluster.sh check && missing+=(kubernetes)
 
 IFS=,

@@ -3,6 +3,7 @@
 
 mod failures;
 mod game_day;
+mod gitea;
 mod guide;
 mod load;
 mod operations;

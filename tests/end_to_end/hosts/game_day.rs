@@ -59,6 +59,9 @@ async fn routine_restarts_raise_nothing_and_lost_members_do() {
 
     shop.testbed.kill("10.0.0.3");
     shop.names("MeshMemberDown", &["member-3"]).await;
+    // The policies would name a running member whose calls they lack.
+    let is_complete = |policies: &str| policies.contains("redis-observed") && !policies.contains("member-2");
+    shop.testbed.retry(SERVERS[0], "meshstore mesh policy suggest", is_complete).await;
     // The second member is lost with its host, so connections to it are not even refused.
     shop.testbed.set_link_down(SERVERS[1]);
     shop.testbed.kill("10.0.0.2");
@@ -75,7 +78,5 @@ async fn routine_restarts_raise_nothing_and_lost_members_do() {
 #[ignore = "rewrites the recordings in control/observe/testdata"]
 async fn record() {
     let Some(shop) = Shop::open(1).await else { return };
-    shop.testbed.write(SERVERS[0], "record.py", include_str!("game_day/record.py"));
-    let record = format!(r#"eval "$(meshstore context env)"; python3 record.py '{}'"#, harness::repository().display());
-    shop.testbed.succeeds(SERVERS[0], &record).await;
+    shop.testbed.record_traffic(SERVERS[0], "shop").await;
 }

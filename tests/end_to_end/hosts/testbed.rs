@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
     sync::Arc,
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use harness::{Namespaces, Process, eventually, search_path};
@@ -19,6 +19,20 @@ use crate::run::host::kill_all_in;
 
 /// Timeout for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
+/// Alerts have their default timing, which takes minutes.
+const ALERT_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// Repeats `check` until it succeeds, for as long as an alert may take. The test fails with the last error.
+pub(super) async fn until<T>(check: impl AsyncFn() -> Result<T, String>) -> T {
+    let started = Instant::now();
+    loop {
+        match check().await {
+            Ok(value) => return value,
+            Err(state) => assert!(started.elapsed() < ALERT_TIMEOUT, "{state}"),
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+}
 
 /// A process, and the command that started it.
 struct HostProcess {
@@ -154,6 +168,13 @@ impl Testbed {
     pub(super) async fn run(&self, host: Ipv4Addr, command: &str) -> Result<String, String> {
         let argv = self.argv(host, command);
         harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await
+    }
+
+    /// Rewrites the recordings of an application in `control/observe/testdata`. `member`: the host of the member.
+    pub(super) async fn record_traffic(&self, member: Ipv4Addr, application: &str) {
+        self.write(member, "record.py", include_str!("game_day/record.py"));
+        let record = format!("python3 record.py '{}' {application}", harness::repository().display());
+        self.succeeds(member, &format!(r#"eval "$(meshstore context env)"; {record}"#)).await;
     }
 
     /// Repeats a command until it succeeds and `expected` accepts its output.

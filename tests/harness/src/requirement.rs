@@ -19,6 +19,8 @@ impl Requirement {
     pub const NET_ADMIN: Self = Self("net-admin");
     /// A Redis server and its client.
     pub const REDIS: Self = Self("redis");
+    /// Gitea, a Git hosting service.
+    pub const GITEA: Self = Self("gitea");
     /// `MinIO`, an object storage server.
     pub const MINIO: Self = Self("minio");
     /// A NATS server.

@@ -1,6 +1,7 @@
-"""Causes incidents in the running shop, and records its traffic. See control/observe/testdata/README.md.
+"""Causes incidents in a running application, and records its traffic. See control/observe/testdata/README.md.
 
-It runs on the member's host, with the variables of `meshstore context env`. Its argument is the repository.
+It runs on the member's host, with the variables of `meshstore context env`. Its arguments are the repository, and
+`shop` or `gitea`.
 """
 
 import collections
@@ -17,7 +18,7 @@ LOSS = "type filter hook input priority 0; ip saddr 10.0.0.1-10.0.0.5 numgen ran
 POLICY = """{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: lockdown},
   spec: {selector: {matchLabels: {app: redis}}, action: DENY, rules: [{}]}}"""
 # The name of a recording, its number of steps, and the commands that cause and repair its incident.
-RECORDINGS = [
+SHOP = [
     ("healthy", 2, "", ""),
     ("bad_instance", 2, "echo 500 > ../10.0.0.6/catalog-3.status", "rm ../10.0.0.6/catalog-3.status"),
     ("failing_bank", 2, "echo 500 > ../10.0.0.9/bank.status", "rm ../10.0.0.9/bank.status"),
@@ -40,6 +41,25 @@ RECORDINGS = [
         f"{ON_APP_2} nft 'table ip loss {{ chain in {{ {LOSS} }}; }}'",
         f"{ON_APP_2} nft delete table ip loss",
     ),
+]
+ON_GITEA = "ip netns exec $(ip netns identify | sed 's/0$/2/')"
+FIREWALL = "type filter hook input priority 0; ip saddr 10.0.0.4 drop;"
+# Gitea needs some time to pass its health check again. The last incident is not repaired.
+GITEA = [
+    ("gitea_healthy", 4, "", ""),
+    (
+        "gitea_wrong_policy",
+        4,
+        f"echo '{POLICY.replace('redis', 'postgres')}' > policy.yaml; meshstore mesh apply -f policy.yaml --wait",
+        "meshstore mesh delete -f policy.yaml; sleep 10",
+    ),
+    (
+        "gitea_firewall",
+        6,
+        f"{ON_GITEA} nft 'table ip firewall {{ chain in {{ {FIREWALL} }}; }}'",
+        f"{ON_GITEA} nft delete table ip firewall; sleep 10",
+    ),
+    ("gitea_stopped_postgres", 4, "kill -INT $(head -n 1 ../10.0.0.6/db/postmaster.pid)", ""),
 ]
 # Health does not depend on these.
 SKIPPED = {"request_bytes", "response_bytes", "duration_micros", "closed_connections"}
@@ -94,5 +114,5 @@ def record(name, steps, cause, repair):
     (REPOSITORY / f"control/observe/testdata/{name}.txt").write_text("\n".join(paragraphs))
 
 
-for recording in RECORDINGS:
+for recording in {"shop": SHOP, "gitea": GITEA}[sys.argv[2]]:
     record(*recording)

@@ -6,15 +6,11 @@
 //!                             → payments → api.bank.example
 //! ```
 
-use std::{
-    collections::BTreeMap,
-    net::Ipv4Addr,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use serde_json::{Value, json};
 
-use crate::hosts::testbed::Testbed;
+use crate::hosts::testbed::{Testbed, until};
 
 /// The members. The operators work on the first one's host.
 pub(super) const SERVERS: [Ipv4Addr; 3] = [address(1), address(2), address(3)];
@@ -23,20 +19,9 @@ pub(super) const APP_1: Ipv4Addr = address(5);
 pub(super) const APP_2: Ipv4Addr = address(6);
 /// Has the clients, the bank and the webhook.
 const OUTSIDE: Ipv4Addr = address(9);
-/// Alerts have their default timing, which takes minutes.
-const TIMEOUT: Duration = Duration::from_mins(4);
 
 const fn address(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, last)
-}
-
-/// Repeats `check` until it succeeds. The test fails with the last error.
-async fn until(check: impl AsyncFn() -> Result<(), String>) {
-    let started = Instant::now();
-    while let Err(state) = check().await {
-        assert!(started.elapsed() < TIMEOUT, "{state}");
-        tokio::time::sleep(Duration::from_secs(2)).await;
-    }
 }
 
 pub(super) struct Shop {
