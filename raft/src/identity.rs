@@ -1,30 +1,16 @@
 //! The ids of clusters and members, and a member's name and URLs.
 
-use std::fmt;
-
 /// Identifies a cluster: one Raft group. Chosen when the cluster is bootstrapped. A member rejects the log of another
-/// cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// cluster. Displayed in lower-case hexadecimal, as in etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:x}")]
 pub struct ClusterId(pub u64);
 
 /// Identifies a member. Never used again for another disk: a voter that lost its votes could undo acknowledged
-/// writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// writes. Displayed in lower-case hexadecimal, as in etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{_0:x}")]
 pub struct MemberId(pub u64);
-
-/// Lower-case hexadecimal, as in etcd.
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-/// Lower-case hexadecimal, as in etcd.
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
 
 /// A member's name and URLs. Replicated in the log, so every member has the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 mod startup;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use engine::Engine;
@@ -44,6 +44,8 @@ use crate::{
 
 /// A member of a cluster. Clones share it. Call [`Raft::shutdown`] at the end: if the last clone is only dropped, the
 /// member stops as if it had crashed.
+#[derive(derive_more::Debug)]
+#[debug("Raft {{ member: {:?}, .. }}", _0.member)]
 pub struct Raft<M: StateMachine>(Arc<Inner<M>>);
 
 struct Inner<M: StateMachine> {
@@ -96,12 +98,6 @@ impl<M: StateMachine> Inner<M> {
 impl<M: StateMachine> Clone for Raft<M> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
-    }
-}
-
-impl<M: StateMachine> fmt::Debug for Raft<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Raft").field("member", &self.0.member).finish_non_exhaustive()
     }
 }
 

@@ -43,10 +43,12 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// The data of a snapshot. A member's only snapshot of its own is the durable state of its state machine.
+#[derive(derive_more::Debug)]
 pub(crate) enum SnapshotContent {
     /// This member's state. The state machine creates a snapshot of it only when it is sent.
     OwnState,
     /// Another member's snapshot, ready to be installed.
+    #[debug("Received")]
     Received(ReceivedSnapshot),
 }
 
@@ -59,15 +61,6 @@ pub(crate) struct ReceivedSnapshot {
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
-impl fmt::Debug for SnapshotContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::OwnState => "OwnState",
-            Self::Received(_) => "Received",
-        })
-    }
-}
-
 /// Identifies an entry by the member that proposed it. No two entries of a log have the same proposal ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProposalId {
@@ -78,7 +71,8 @@ pub(crate) struct ProposalId {
 }
 
 /// The commands of one entry. Clones share them.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("{self}")]
 pub(crate) struct Proposal {
     pub(crate) id: ProposalId,
     pub(crate) commands: Arc<[Bytes]>,
@@ -96,11 +90,5 @@ impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ProposalId { member, boot_id, sequence } = self.id;
         write!(f, "{} commands of {member:x}.{boot_id:x}.{sequence}", self.commands.len())
-    }
-}
-
-impl fmt::Debug for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }

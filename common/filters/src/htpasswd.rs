@@ -1,6 +1,6 @@
 //! Password files in the format of Apache's `htpasswd`: a line `USER:HASH` for each user.
 
-use std::{collections::HashMap, fmt, sync::OnceLock};
+use std::{collections::HashMap, sync::OnceLock};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use md5::Md5;
@@ -16,6 +16,8 @@ const SHA_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
 const PASSWORD_BYTES_MAX: usize = 256;
 
 /// The users of one file.
+#[derive(derive_more::Debug)]
+#[debug("{} users", _0.len())]
 pub struct Htpasswd(HashMap<String, User>);
 
 struct User {
@@ -79,12 +81,6 @@ impl Htpasswd {
             user.verified.get_or_init(|| user.digest(password));
         }
         is_right
-    }
-}
-
-impl fmt::Debug for Htpasswd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} users", self.0.len())
     }
 }
 

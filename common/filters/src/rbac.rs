@@ -8,7 +8,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, mem,
+    mem,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -112,18 +112,12 @@ pub(crate) struct RbacMatches {
     pub(crate) audited: Option<Arc<str>>,
 }
 
-/// A denial.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A denial. It is displayed as in Envoy's access log.
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("rbac_access_denied_matched_policy[{}]", policy.as_deref().unwrap_or("none"))]
 pub struct RbacDenial {
     /// The `DENY` rule that matched. `None`: no `ALLOW` rule did.
     pub(crate) policy: Option<Arc<str>>,
-}
-
-/// As in Envoy's access log.
-impl fmt::Display for RbacDenial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "rbac_access_denied_matched_policy[{}]", self.policy.as_deref().unwrap_or("none"))
-    }
 }
 
 impl Rules {

@@ -1,7 +1,7 @@
 //! Closes a connection when its peer's certificate is revoked or expires, or at another event.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     task::{Context, Poll},
     time::{Duration, SystemTime},
@@ -18,10 +18,11 @@ use tokio::{
 const CLOCK_CHECK: Duration = Duration::from_mins(1);
 
 /// A connection that fails once its peer's certificate is revoked.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub struct Revocable<S> {
     stream: S,
     peer: Option<RevocationWatch>,
+    #[debug("Expiry")]
     expiry: Expiry,
 }
 
@@ -30,12 +31,6 @@ enum Expiry {
     Never,
     Pending(Pin<Box<dyn Future<Output = &'static str> + Send + Sync>>),
     Expired(&'static str),
-}
-
-impl fmt::Debug for Expiry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Expiry")
-    }
 }
 
 impl<S> Revocable<S> {

@@ -15,7 +15,6 @@ use std::{
     borrow::Cow,
     cell::RefCell,
     collections::BTreeMap,
-    fmt,
     sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
 };
 
@@ -65,7 +64,8 @@ pub enum RegexUse {
 }
 
 /// A valid expression. A clone is cheap.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{:?}", _0.key)]
 pub struct Regex(Arc<Shared>);
 
 struct Shared {
@@ -250,12 +250,6 @@ impl Regex {
 fn determinize(nfa: &NFA, bytes_max: usize) -> Option<dense::DFA<Vec<u32>>> {
     let limits = dense::Config::new().dfa_size_limit(Some(DFA_BYTES_MAX)).determinize_size_limit(Some(bytes_max));
     dense::Builder::new().configure(limits.start_kind(StartKind::Anchored).accelerate(false)).build_from_nfa(nfa).ok()
-}
-
-impl fmt::Debug for Regex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.key.fmt(f)
-    }
 }
 
 impl Drop for Shared {

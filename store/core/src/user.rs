@@ -1,7 +1,5 @@
 //! The data types of users, roles and permissions.
 
-use std::fmt;
-
 use bytes::Bytes;
 use types::KeyRange;
 
@@ -34,7 +32,8 @@ impl User {
 }
 
 /// A bcrypt hash in its text form, `$2a$10$…`. `Debug` does not show it.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+#[debug("PasswordHash({})", if _0.is_empty() { "none" } else { "secret" })]
 pub struct PasswordHash(Bytes);
 
 impl PasswordHash {
@@ -46,12 +45,6 @@ impl PasswordHash {
     /// The text form. Empty means no password.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
-    }
-}
-
-impl fmt::Debug for PasswordHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "PasswordHash(none)" } else { "PasswordHash(secret)" })
     }
 }
 

@@ -6,20 +6,14 @@ use crate::{EngineError, error::rocksdb_error, journal::JournalCursor, memory::M
 #[derive(Debug)]
 pub struct Cursor<'engine>(pub(crate) CursorKind<'engine>);
 
+#[derive(derive_more::Debug)]
 pub(crate) enum CursorKind<'engine> {
+    #[debug("Rocks")]
     Rocks(RocksCursor<'engine>),
+    #[debug("Journal")]
     Journal(JournalCursor),
+    #[debug("Memory")]
     Memory(MemoryCursor),
-}
-
-impl std::fmt::Debug for CursorKind<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Rocks(_) => "Rocks",
-            Self::Journal(_) => "Journal",
-            Self::Memory(_) => "Memory",
-        })
-    }
 }
 
 impl Cursor<'_> {

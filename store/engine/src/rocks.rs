@@ -1,7 +1,7 @@
 //! The RocksDB engine.
 
 use std::{
-    fmt, fs,
+    fs,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -45,7 +45,8 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 pub(crate) type RocksCursor<'engine> = DBRawIteratorWithThreadMode<'engine, DB>;
 
 /// An open database. Dropping the last clone closes it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Rocks(\"{}\")", _0.dir.path.display())]
 pub(crate) struct Rocks(Arc<OpenDatabase>);
 
 struct OpenDatabase {
@@ -68,12 +69,6 @@ impl Drop for DatabaseDir {
             // The next start deletes it.
             warn!(path = %self.path.display(), %error, "cannot remove a replaced database");
         }
-    }
-}
-
-impl fmt::Debug for Rocks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Rocks").field(&self.0.dir.path).finish()
     }
 }
 
@@ -213,15 +208,11 @@ impl Rocks {
 }
 
 /// A RocksDB snapshot.
+#[derive(derive_more::Debug)]
+#[debug("{rocks:?}")]
 pub(crate) struct RocksSnapshot<'engine> {
     rocks: &'engine Rocks,
     snapshot: SnapshotWithThreadMode<'engine, DB>,
-}
-
-impl fmt::Debug for RocksSnapshot<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.rocks.fmt(f)
-    }
 }
 
 impl RocksSnapshot<'_> {

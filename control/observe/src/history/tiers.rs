@@ -4,7 +4,7 @@
 //! - A segment is *covered* by one of a coarser tier with the same origin and time. A query never reads both.
 //! - A segment that nothing covers stays for the whole retention: its origin was lost before it could roll it up.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 /// Seconds of the shortest bucket.
 pub const RAW_RESOLUTION: u64 = 5;
@@ -56,7 +56,8 @@ pub(crate) fn resolution(times: &Range<u64>, now: u64) -> u64 {
 pub(crate) type Origin = u64;
 
 /// The name of a segment's file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{origin:016x}-{start}-{end}-{resolution}{SUFFIX}")]
 pub(crate) struct SegmentName {
     pub(super) origin: Origin,
     /// Seconds of Unix time.
@@ -67,7 +68,7 @@ pub(crate) struct SegmentName {
 }
 
 impl SegmentName {
-    /// `None` for any text that [`Display`](fmt::Display) does not write.
+    /// `None` for any text that [`Display`](std::fmt::Display) does not write.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_suffix(SUFFIX)?.split('-');
         let origin = Origin::from_str_radix(parts.next()?, 16).ok()?;
@@ -87,13 +88,6 @@ impl SegmentName {
     pub(super) fn within(self, tier: Tier) -> Self {
         let start = self.start - self.start % tier.span;
         Self { origin: self.origin, start, end: start + tier.span, resolution: tier.resolution }
-    }
-}
-
-impl fmt::Display for SegmentName {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { origin, start, end, resolution } = self;
-        write!(formatter, "{origin:016x}-{start}-{end}-{resolution}{SUFFIX}")
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     convert::Infallible,
-    fmt,
     net::{IpAddr, SocketAddr},
     sync::{Arc, LazyLock},
     time::Instant,
@@ -37,6 +36,8 @@ use crate::{downstream::Instance, overload::UpstreamBudget};
 const PLAINTEXT_CONNECTORS_MAX: usize = 32;
 
 /// One active xDS cluster.
+#[derive(derive_more::Debug)]
+#[debug("Cluster {{ name: {:?}, endpoints: {}, .. }}", config.name, endpoints.len())]
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
     /// Also terminating ones, which `balancer` lacks.
@@ -47,15 +48,6 @@ pub(crate) struct Cluster {
     pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
     pub(crate) labels: InternedPeer,
-}
-
-impl fmt::Debug for Cluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster")
-            .field("name", &self.config.name)
-            .field("endpoints", &self.endpoints.len())
-            .finish_non_exhaustive()
-    }
 }
 
 impl Cluster {

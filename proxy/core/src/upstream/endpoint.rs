@@ -1,7 +1,6 @@
 //! One endpoint: its address, its connection settings, and its state.
 
 use std::{
-    fmt,
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
@@ -20,6 +19,8 @@ use xds::{EndpointId, Transport};
 use super::{connector::Connector, outlier::OutlierState, pool::LazyPool};
 
 /// One endpoint of a cluster.
+#[derive(derive_more::Debug)]
+#[debug("Endpoint {{ address: {address:?}, .. }}")]
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     /// See [`EndpointId::instance`].
@@ -41,12 +42,6 @@ pub(crate) struct Endpoint {
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
     last_labels: parking_lot::Mutex<Option<InternedPeer>>,
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Endpoint").field("address", &self.address).finish_non_exhaustive()
-    }
 }
 
 impl Endpoint {

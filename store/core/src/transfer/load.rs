@@ -59,6 +59,8 @@ pub struct LoadStats {
 }
 
 /// Loads a store.
+#[derive(derive_more::Debug)]
+#[debug("Loader {{ last: {last:?}, key_writes: {key_writes}, .. }}")]
 pub struct Loader<'a> {
     engine: &'a Engine,
     /// A cursor over the batches that are already written.
@@ -78,12 +80,6 @@ struct LatestVersion {
     revision: Revision,
     /// `None` if the key is deleted.
     put: Option<Meta>,
-}
-
-impl std::fmt::Debug for Loader<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Loader").field("last", &self.last).field("key_writes", &self.key_writes).finish_non_exhaustive()
-    }
 }
 
 impl<'a> Loader<'a> {

@@ -4,7 +4,7 @@
 //!
 //! - A crash keeps the synced content and a prefix of the later batches. It never splits or reorders batches.
 
-use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc};
+use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -14,7 +14,8 @@ use crate::{Batch, Durability, Keyspace};
 type Wait = dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
 
 /// How long a simulated disk delays each write. Clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("DiskLatency")]
 pub struct DiskLatency(Arc<Wait>);
 
 impl DiskLatency {
@@ -25,12 +26,6 @@ impl DiskLatency {
 
     pub(crate) async fn wait(&self) {
         (self.0)().await;
-    }
-}
-
-impl fmt::Debug for DiskLatency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DiskLatency")
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The endpoint never gets the password, as in ingress-nginx.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderValue, StatusCode, header::WWW_AUTHENTICATE};
@@ -20,6 +20,8 @@ struct BasicAuth {
 }
 
 /// A password that is not known to be right.
+#[derive(derive_more::Debug)]
+#[debug("PasswordCheck {{ .. }}")]
 pub struct PasswordCheck {
     filter: BasicAuth,
     user: String,
@@ -76,11 +78,5 @@ impl PasswordCheck {
     /// The response if the password is wrong.
     pub fn challenge(&self) -> LocalReply {
         self.filter.challenge()
-    }
-}
-
-impl fmt::Debug for PasswordCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PasswordCheck").finish_non_exhaustive()
     }
 }
