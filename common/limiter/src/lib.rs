@@ -25,7 +25,10 @@ use parking_lot::Mutex;
 use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use types::rate::{Bucket, Buckets, Charge, FailureMode, unix_micros};
+use types::{
+    rate::{Bucket, Buckets, Charge, FailureMode},
+    unix_micros,
+};
 
 use self::leases::Leases;
 pub use self::{

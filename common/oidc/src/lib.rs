@@ -71,10 +71,10 @@ impl LoginError {
 
 /// Seconds of Unix time.
 pub fn now() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+    types::unix_seconds(SystemTime::now())
 }
 
 /// Nanoseconds of Unix time.
 pub fn now_nanos() -> u64 {
-    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
+    types::unix_nanos(SystemTime::now())
 }

@@ -4,10 +4,11 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 
+use crate::unix_seconds;
+
 /// Formats a time in UTC and whole seconds, such as `2026-11-24T14:12:00Z`. Times before 1970 become 1970.
 pub fn rfc3339(time: SystemTime) -> String {
-    let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let date = i64::try_from(seconds).ok().and_then(|seconds| DateTime::from_timestamp(seconds, 0));
+    let date = i64::try_from(unix_seconds(time)).ok().and_then(|seconds| DateTime::from_timestamp(seconds, 0));
     date.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 

@@ -34,6 +34,7 @@ mod revision;
 pub mod secrets;
 pub mod sidecar_protocol;
 pub mod store_grant;
+mod time_units;
 mod timeouts;
 #[cfg(feature = "full")]
 pub mod virtual_ip;
@@ -59,4 +60,5 @@ pub use rate_limiter::RateLimiter;
 pub use re2::{Regex, RegexCost, RegexError, RegexUse, Substitution};
 pub use release::Release;
 pub use revision::{LeaseId, Revision};
+pub use time_units::{micros, millis, unix_micros, unix_nanos, unix_seconds};
 pub use timeouts::{DRAIN_TIME_DEFAULT, DRAIN_TIME_MAX, UDP_IDLE_TIMEOUT};

@@ -6,21 +6,12 @@
 //!   request.
 //! - A bucket counts what was used, not what is left. So another [`Rate`] does not refill it.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use chrono::{DateTime, Datelike, Months, NaiveTime};
 
 const SECOND: u64 = 1_000_000;
 const DAY: u64 = 24 * 3_600 * SECOND;
-
-/// A time as this module counts it.
-pub fn unix_micros(time: SystemTime) -> u64 {
-    u64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
-}
 
 /// The unit of a [`Rate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -346,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_quota_follows_the_calendar() {
-        let at = |text: &str| unix_micros(DateTime::parse_from_rfc3339(text).expect("a date").into());
+        let at = |text: &str| crate::unix_micros(DateTime::parse_from_rfc3339(text).expect("a date").into());
         let times =
             ["2028-01-31T23:59:59Z", "2028-02-01T00:00:00Z", "2028-02-29T23:59:59Z", "2028-03-01T00:00:00Z"].map(at);
         assert_eq!(allowed(rate(1, Period::Month, 0), times), [times[0], times[1], times[3]]);

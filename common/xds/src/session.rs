@@ -7,12 +7,13 @@
 //! A server may set the same header itself, as an MCP server does. The proxy then wraps the server's value into its
 //! own, and restores it in each request. Source: Envoy's envelope sessions.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use filters::protobuf::{XdsError, unpack};
 use http::{HeaderName, HeaderValue, header::SET_COOKIE};
 use message::{Headers, RequestHead};
 use proto::{google::protobuf::Any, route as wire};
+use types::unix_seconds;
 
 use crate::cluster::cookie;
 
@@ -121,10 +122,6 @@ struct Received {
     session: Session,
 }
 
-fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,7 +132,7 @@ mod tests {
     }
 
     fn at(seconds: u64) -> SystemTime {
-        UNIX_EPOCH + std::time::Duration::from_secs(seconds)
+        SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds)
     }
 
     #[test]

@@ -133,7 +133,7 @@ pub(crate) fn gateway_to_wire(gateway: &PeerGateway) -> Gateway {
 
 /// The time in Unix seconds.
 pub(crate) fn now() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+    types::unix_seconds(SystemTime::now())
 }
 
 /// Describes the peers of a cluster.

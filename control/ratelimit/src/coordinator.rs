@@ -23,7 +23,7 @@ use tonic::{
     Status,
     transport::{Channel, Endpoint},
 };
-use types::{SpiffeId, rate::unix_micros};
+use types::{SpiffeId, unix_micros};
 
 use crate::{
     Limits,

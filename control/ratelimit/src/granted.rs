@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use proto::ratelimit::{TokenLease, TokenRequest};
 use types::{
     SpiffeId,
-    rate::{Bucket, BucketKey, Buckets, unix_micros},
+    rate::{Bucket, BucketKey, Buckets},
+    unix_micros,
 };
 
 pub(crate) struct GrantedTokens {

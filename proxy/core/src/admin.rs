@@ -9,12 +9,7 @@ mod app_metrics;
 mod cross_origin;
 mod status;
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use agent::{Config, ProxyError};
 use bytes::Bytes;
@@ -33,6 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{
     pod::{METRICS_PATH, STATUS_PORT},
     prometheus::Exposition,
+    unix_seconds,
 };
 
 use self::cross_origin::is_cross_origin;
@@ -184,8 +180,8 @@ impl AdminState {
             let validity = svid.validity();
             json!({
                 "spiffe_id": svid.id().to_string(),
-                "not_before": unix(validity.not_before),
-                "not_after": unix(validity.not_after),
+                "not_before": unix_seconds(validity.not_before),
+                "not_after": unix_seconds(validity.not_after),
                 "chain": svid.chain().len(),
             })
         });
@@ -208,10 +204,6 @@ fn metrics(telemetry: &Telemetry, headers: &HeaderMap) -> Reply {
         (Exposition::default(), "text/plain; version=0.0.4; charset=utf-8")
     };
     text(StatusCode::OK, content_type, telemetry.render(exposition))
-}
-
-fn unix(time: SystemTime) -> u64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn json_reply(value: &Value) -> Reply {

@@ -1,9 +1,6 @@
 //! Streams access log entries to the control plane: those for a telemetry backend, and those that a tap matches.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 
 use agent::{Config, ServerConnection, ServerConnections, node};
 use filters::{Direction, HttpInfo, PeerLabels, StreamInfo};
@@ -12,6 +9,7 @@ use proto::mesh::{
     AccessLogEntries, AccessLogEntry, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient,
 };
 use tonic::{Request, Status, metadata::MetadataValue};
+use types::{micros, unix_micros};
 
 use super::{Telemetry, edges::traffic_peer};
 
@@ -98,14 +96,9 @@ fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = AccessLogEntries> + 
     })
 }
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
 fn log_entry(stream_info: &StreamInfo) -> AccessLogEntry {
-    let time = stream_info.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = AccessLogEntry {
-        time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
+        time: i64::try_from(unix_micros(stream_info.started)).unwrap_or(i64::MAX),
         source: Some(traffic_peer(&stream_info.source)),
         destination: Some(destination_peer(&stream_info.destination)),
         mutual_tls: stream_info.mutual_tls(),

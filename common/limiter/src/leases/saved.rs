@@ -6,7 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use tokio::time::Instant;
-use types::rate::{Period, Rate, unix_micros};
+use types::{
+    rate::{Period, Rate},
+    unix_micros,
+};
 
 use super::{DENIAL_TTL, Lease, LeaseKey, LeaseTable, Leases};
 

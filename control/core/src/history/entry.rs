@@ -200,6 +200,5 @@ impl EntryId {
 }
 
 pub(super) fn unix_micros(time: SystemTime) -> i64 {
-    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX)
+    i64::try_from(types::unix_micros(time)).unwrap_or(i64::MAX)
 }

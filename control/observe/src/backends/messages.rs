@@ -1,6 +1,6 @@
 //! OTLP messages from access log entries, the audit log and metrics.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::collections::BTreeMap;
 
 use proto::{
     mesh::{AccessLogEntry, HistoryEntry, TrafficPeer},
@@ -15,6 +15,7 @@ use proto::{
         resource::v1::Resource,
     },
 };
+use types::unix_nanos;
 
 use super::exporter::Metrics;
 use crate::{
@@ -176,7 +177,7 @@ fn trace_id(digits: &str) -> Option<Vec<u8>> {
 
 /// The metrics of a member.
 pub(super) fn metrics(metrics: &Metrics) -> ExportMetricsServiceRequest {
-    let times = [nanos(metrics.start_time), nanos(metrics.time)];
+    let times = [unix_nanos(metrics.start_time), unix_nanos(metrics.time)];
     let mut by_name = BTreeMap::<&str, Vec<&Series>>::new();
     for series in &metrics.series {
         by_name.entry(series.name).or_default().push(series);
@@ -257,11 +258,6 @@ fn histograms(series: &[&Series], [start_time, time]: [u64; 2]) -> Vec<Histogram
         })
     };
     series.iter().filter_map(point).collect()
-}
-
-fn nanos(time: SystemTime) -> u64 {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

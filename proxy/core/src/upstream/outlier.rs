@@ -9,6 +9,7 @@ use std::{
 };
 
 use http::StatusCode;
+use types::millis;
 use xds::OutlierDetection;
 
 /// The failures and ejections of one endpoint. Times are milliseconds since `epoch`.
@@ -153,7 +154,7 @@ impl OutlierState {
     pub(crate) fn eject(&self, outlier: &OutlierDetection, now: Instant) {
         let now = self.millis(now);
         let since = now.saturating_sub(self.ejected_until.load(Relaxed));
-        let interval = u64::try_from(outlier.interval.as_millis()).unwrap_or(u64::MAX).max(1);
+        let interval = millis(outlier.interval).max(1);
         let decrement = u32::try_from(since / interval).unwrap_or(u32::MAX);
         let count = self.ejections.load(Relaxed).saturating_sub(decrement) + 1;
         let time = outlier.base_ejection.saturating_mul(count).min(outlier.max_ejection);
@@ -167,10 +168,6 @@ impl OutlierState {
     fn millis(&self, now: Instant) -> u64 {
         millis(now.saturating_duration_since(self.epoch))
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Whether another of `total` endpoints may be ejected while `ejected` already are. Source: Envoy's

@@ -14,6 +14,7 @@ use filters::ResponseFlags;
 use foldhash::HashMap;
 use proto::mesh::{Outcome, Responses, Traffic};
 use slab::Slab;
+use types::micros;
 
 use super::{
     KeyedCounts, RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey,
@@ -394,10 +395,6 @@ impl Shard {
             traffic.failed_connections += if key.outcome.is_failed_attempt() { opened } else { reset };
         }
     }
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a size in a histogram; 2^53 bytes are exact")]

@@ -1,12 +1,13 @@
 //! The spans of a request, with `OpenTelemetry`'s semantic conventions for HTTP, and Istio's tags.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use filters::{Direction, HttpInfo, StreamInfo};
 use proto::opentelemetry::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{Span, Status, span::SpanKind, status::StatusCode},
 };
+use types::unix_nanos;
 use xds::Tracing;
 
 use super::{ClientSpan, ClientSpans, Trace};
@@ -106,8 +107,8 @@ impl SpanBuilder<'_> {
             trace_id: self.trace.id.to_be_bytes().to_vec(),
             span_id: id.to_be_bytes().to_vec(),
             trace_state: self.trace.state.clone(),
-            start_time_unix_nano: nanos(start),
-            end_time_unix_nano: nanos(end),
+            start_time_unix_nano: unix_nanos(start),
+            end_time_unix_nano: unix_nanos(end),
             // The lowest byte has the flags of W3C's `traceparent`.
             flags: 1,
             ..Span::default()
@@ -189,11 +190,6 @@ fn failed(message: String) -> Status {
 /// A span without a parent is the root span.
 fn parent(id: u64) -> Vec<u8> {
     if id == 0 { Vec::new() } else { id.to_be_bytes().to_vec() }
-}
-
-fn nanos(time: SystemTime) -> u64 {
-    let since: Duration = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn truncated(text: &str, bytes_max: usize) -> &str {

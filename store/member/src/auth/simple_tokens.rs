@@ -19,6 +19,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::RwLock;
 use rand::RngExt;
 use store::{AuthCommand, Command, TokenDigest};
+use types::millis;
 
 use crate::clock::Clock;
 
@@ -150,11 +151,11 @@ impl SimpleTokens {
     }
 
     fn now(&self) -> u64 {
-        milliseconds(self.clock.now())
+        millis(self.clock.now())
     }
 
     fn expiry(&self, now: u64) -> u64 {
-        now.saturating_add(milliseconds(self.ttl))
+        now.saturating_add(millis(self.ttl))
     }
 }
 
@@ -174,10 +175,6 @@ impl TokenTable {
         }
         self.evict_at = (2 * self.tokens.len()).clamp(EVICTION_THRESHOLD_MIN, TOKENS_MAX);
     }
-}
-
-fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
