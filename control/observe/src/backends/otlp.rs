@@ -4,16 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
-use net::{Connector, call_error};
+use net::{Connector, RawCodec, call_error};
 use prost::Message;
 use proto::opentelemetry::collector::trace::v1::ExportTraceServiceResponse;
 use tonic::{
     Code, Request, Status,
     client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     metadata::MetadataMap,
     transport::{Channel, Endpoint},
 };
@@ -41,9 +40,12 @@ impl Otlp {
     async fn export(&self, path: &'static str, batch: Bytes) -> Result<ExportAck, Status> {
         let mut client = Grpc::new(self.channel.clone());
         client.ready().await.map_err(|error| Status::unavailable(net::connect_error(&error)))?;
-        let mut request = Request::new(batch);
+        let mut request = Request::new(Ok(batch));
         *request.metadata_mut() = self.headers.clone();
-        let response = client.unary(request, PathAndQuery::from_static(path), EncodedCodec).await?.into_inner();
+        let encoded = client.unary(request, PathAndQuery::from_static(path), RawCodec).await?.into_inner();
+        // The responses for all signals have the same form.
+        let response =
+            ExportTraceServiceResponse::decode(encoded).map_err(|error| Status::internal(error.to_string()))?;
         let partial = response.partial_success.unwrap_or_default();
         Ok(ExportAck { rejected: u64::try_from(partial.rejected_spans).unwrap_or(0), reason: partial.error_message })
     }
@@ -79,44 +81,5 @@ fn error(status: &Status) -> ExportError {
             ExportError::Permanent(text)
         }
         _ => ExportError::Retryable(text),
-    }
-}
-
-/// Sends messages that are encoded already. The responses for all signals have the same form.
-#[derive(Clone, Copy, Debug, Default)]
-struct EncodedCodec;
-
-impl Codec for EncodedCodec {
-    type Encode = Bytes;
-    type Decode = ExportTraceServiceResponse;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for EncodedCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for EncodedCodec {
-    type Item = ExportTraceServiceResponse;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
-        let response = ExportTraceServiceResponse::decode(buffer);
-        response.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 }

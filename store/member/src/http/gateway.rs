@@ -9,7 +9,6 @@
 pub(crate) mod json;
 mod paths;
 mod range;
-mod raw_codec;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,6 +16,7 @@ use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
+use net::RawCodec;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use tls::PeerInfo;
 use tokio::{
@@ -33,7 +33,6 @@ use tonic::{
 use self::{
     json::{JsonError, ObjectSplitter},
     paths::PATHS,
-    raw_codec::RawCodec,
 };
 use crate::{
     core::applications::STREAM_REQUEST_BYTES_MAX,

@@ -1,16 +1,13 @@
 //! Calls every gRPC method without a user, with an invalid token, as a user, and as `root`.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
+use net::RawCodec;
 use prost::Message;
 use proto::{
     etcdserverpb::{RequestOp, request_op::Request as Union},
     v3electionpb, v3lockpb,
 };
-use tonic::{
-    client::Grpc,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    codegen::http::uri::PathAndQuery,
-};
+use tonic::{client::Grpc, codegen::http::uri::PathAndQuery};
 use types::access::{Callers, METHODS, StoreRule, callers};
 
 use super::*;
@@ -27,49 +24,11 @@ fn rules() -> Vec<(String, StoreRule)> {
     rules
 }
 
-/// A codec that does not decode messages.
-#[derive(Clone, Copy, Default)]
-struct RawCodec;
-
-impl Codec for RawCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(bytes.copy_to_bytes(bytes.remaining())))
-    }
-}
-
 /// The first response to a call. A call that takes longer was accepted.
 async fn call(server: &Server, credential: &TestCredential, path: &str, message: Bytes) -> Result<Bytes, Status> {
     let mut client = Grpc::new(server.member.routes());
     client.ready().await.expect("in process");
-    let request = credential.with(tokio_stream::iter([message]));
+    let request = credential.with(tokio_stream::iter([Ok(message)]));
     let response = async {
         let mut responses =
             client.streaming(request, PathAndQuery::try_from(path).expect("a path"), RawCodec).await?.into_inner();

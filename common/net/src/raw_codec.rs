@@ -9,7 +9,7 @@ use tonic::{
 /// Messages as encoded bytes, in both directions. A request stream may end with an error, which the service receives
 /// after all messages before it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RawCodec;
+pub struct RawCodec;
 
 impl Codec for RawCodec {
     type Encode = Result<Bytes, Status>;
