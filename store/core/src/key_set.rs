@@ -5,8 +5,6 @@
 //! - The intervals are sorted and not empty, and do not overlap or touch. So a contained range is within a single
 //!   interval.
 
-use std::cmp::Ordering;
-
 use bytes::Bytes;
 use types::KeyRange;
 
@@ -14,15 +12,15 @@ use types::KeyRange;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeySet(Vec<Interval>);
 
-/// The keys from `start` (inclusive) to `end` (exclusive).
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Interval {
-    start: Bytes,
-    end: End,
+/// The keys from `start` (inclusive) to `end` (exclusive). Ordered by start, then by end.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Interval {
+    pub(crate) start: Bytes,
+    pub(crate) end: End,
 }
 
-/// The end of an interval.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The end of an interval. `Open` is the greatest.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum End {
     /// Before this key.
     Before(Bytes),
@@ -31,16 +29,8 @@ pub(crate) enum End {
 }
 
 impl End {
-    fn cmp_to(&self, other: &Self) -> Ordering {
-        match (self, other) {
-            (Self::Before(one), Self::Before(other)) => one.cmp(other),
-            (Self::Before(_), Self::Open) => Ordering::Less,
-            (Self::Open, Self::Before(_)) => Ordering::Greater,
-            (Self::Open, Self::Open) => Ordering::Equal,
-        }
-    }
-
-    fn is_after(&self, key: &[u8]) -> bool {
+    /// Whether `key` is below this end.
+    pub(crate) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
             Self::Open => true,
@@ -65,7 +55,7 @@ impl KeySet {
         for next in intervals {
             match union.last_mut() {
                 Some(last) if last.end.reaches(&next.start) => {
-                    if last.end.cmp_to(&next.end).is_lt() {
+                    if last.end < next.end {
                         last.end = next.end;
                     }
                 }
@@ -93,7 +83,8 @@ impl KeySet {
     }
 }
 
-fn interval(keys: &KeyRange) -> Interval {
+/// The interval with the same keys as a range.
+pub(crate) fn interval(keys: &KeyRange) -> Interval {
     let end = match keys {
         KeyRange::One(key) => End::Before([&key[..], &[0]].concat().into()),
         KeyRange::Between(_, end) => End::Before(end.clone()),

@@ -11,26 +11,7 @@ use std::{
     hash::BuildHasher,
 };
 
-use bytes::Bytes;
-
-/// The exclusive end of an interval. `Open` is the greatest.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum End {
-    Before(Bytes),
-    Open,
-}
-
-impl End {
-    fn is_after(&self, key: &[u8]) -> bool {
-        match self {
-            Self::Before(end) => key < &end[..],
-            Self::Open => true,
-        }
-    }
-}
-
-/// An inclusive start and an exclusive end.
-pub(super) type Interval = (Bytes, End);
+use crate::key_set::{End, Interval};
 
 #[derive(Debug)]
 pub(super) struct IntervalTree<T> {
@@ -65,7 +46,7 @@ impl<T: Ord + Copy> IntervalTree<T> {
         }
         let priority = self.hasher.hash_one(&interval);
         let (less, more) = split(self.root.take(), &interval);
-        let max_end = interval.1.clone();
+        let max_end = interval.end.clone();
         let node =
             Node { interval, subscribers: BTreeSet::from([subscriber]), priority, max_end, left: None, right: None };
         self.root = merge(merge(less, Some(Box::new(node))), more);
@@ -99,7 +80,7 @@ impl<T> Node<T> {
     /// Recomputes `max_end` after a child changed.
     fn with_max_end(mut self: Box<Self>) -> Box<Self> {
         let children = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
-        self.max_end = children.chain([&self.interval.1]).max().cloned().unwrap_or(End::Open);
+        self.max_end = children.chain([&self.interval.end]).max().cloned().unwrap_or(End::Open);
         self
     }
 }
@@ -158,7 +139,7 @@ fn without<T>(tree: Tree<T>, interval: &Interval) -> Tree<T> {
 fn stab<T: Copy>(node: Option<&Node<T>>, key: &[u8], visit: &mut impl FnMut(T)) {
     let Some(node) = node.filter(|node| node.max_end.is_after(key)) else { return };
     stab(node.left.as_deref(), key, visit);
-    let (start, end) = &node.interval;
+    let Interval { start, end } = &node.interval;
     if &start[..] <= key {
         if end.is_after(key) {
             node.subscribers.iter().copied().for_each(&mut *visit);

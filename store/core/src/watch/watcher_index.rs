@@ -9,7 +9,8 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use types::KeyRange;
 
-use super::interval_tree::{End, Interval, IntervalTree};
+use super::interval_tree::IntervalTree;
+use crate::key_set::{End, Interval, interval};
 
 #[derive(Debug)]
 pub(super) struct WatcherIndex<T> {
@@ -26,8 +27,8 @@ impl<T> Default for WatcherIndex<T> {
 impl<T: Ord + Copy> WatcherIndex<T> {
     /// Adds a subscriber of a range. Returns whether this exact range had none before.
     pub(super) fn insert(&mut self, keys: &KeyRange, subscriber: T) -> bool {
-        if let Some(interval) = interval(keys) {
-            return self.ranges.insert(interval, subscriber);
+        if !matches!(keys, KeyRange::One(_)) {
+            return self.ranges.insert(interval(keys), subscriber);
         }
         let watching = self.keys.entry(keys.start().clone()).or_default();
         let first = watching.is_empty();
@@ -37,8 +38,8 @@ impl<T: Ord + Copy> WatcherIndex<T> {
 
     /// Removes a subscriber of a range. Returns whether this exact range has none left.
     pub(super) fn remove(&mut self, keys: &KeyRange, subscriber: T) -> bool {
-        if let Some(interval) = interval(keys) {
-            return self.ranges.remove(&interval, subscriber);
+        if !matches!(keys, KeyRange::One(_)) {
+            return self.ranges.remove(&interval(keys), subscriber);
         }
         let Some(watching) = self.keys.get_mut(keys.start()) else { return false };
         let last = watching.remove(&subscriber) && watching.is_empty();
@@ -68,20 +69,11 @@ impl<T: Ord + Copy> WatcherIndex<T> {
     /// All ranges with subscribers.
     pub(super) fn ranges(&self) -> Vec<KeyRange> {
         let keys = self.keys.keys().cloned().map(KeyRange::One);
-        let ranges = self.ranges.all().into_iter().map(|(start, end)| match end {
+        let ranges = self.ranges.all().into_iter().map(|Interval { start, end }| match end {
             End::Before(end) => KeyRange::Between(start, end),
             End::Open => KeyRange::FromKey(start),
         });
         keys.chain(ranges).collect()
-    }
-}
-
-/// Converts a range to an interval; `None` for a single key.
-fn interval(keys: &KeyRange) -> Option<Interval> {
-    match keys {
-        KeyRange::One(_) => None,
-        KeyRange::Between(start, end) => Some((start.clone(), End::Before(end.clone()))),
-        KeyRange::FromKey(start) => Some((start.clone(), End::Open)),
     }
 }
 
