@@ -47,6 +47,11 @@ pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
 pub const ROUTE_INDEX_KEY: &str = "entry";
 /// The field of a route's [`DISCOVERY_METADATA`] that marks its direct response as that of a closed route.
 pub const CLOSED_ROUTE_KEY: &str = "closed";
+/// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with
+/// an empty JWKS, and keep the old listener without the policy. No private key is known for this point: its `x` is the
+/// first one on the curve from the SHA-256 of "meshstore: no JWKS".
+pub const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
+"y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
 /// The characters of the random suffixes of instances' names. Source: `rand.String` of Kubernetes.
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated

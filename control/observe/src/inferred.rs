@@ -10,11 +10,12 @@ use proto::mesh::{AccessLogEntry, Outcome, Responses, Traffic};
 use crate::counts::{remove_rejected_connections, remove_rejected_requests};
 
 /// Outcomes by the start of the response code details. Source: Envoy's `%RESPONSE_CODE_DETAILS%`, and release 0.4.0.
-const DETAILS: [(&[&str], Outcome); 6] = [
-    (&["rbac_access_denied", "ext_authz_denied", "source_range_denied"], Outcome::Denied),
+const DETAILS: [(&[&str], Outcome); 7] = [
+    (&["jwt_authn_access_denied{Jwt_is_"], Outcome::Unauthenticated),
+    (&["rbac_access_denied", "ext_authz_denied", "source_range_denied", "jwt_authn_"], Outcome::Denied),
     (&["ext_authz_", "lua_error", "login_failed{the_identity_provider_is_unavailable"], Outcome::ProviderFailed),
     (&["login_redirect"], Outcome::Redirected),
-    (&["jwt_authn_", "basic_auth_", "api_key_", "client_certificate_", "login_"], Outcome::Unauthenticated),
+    (&["basic_auth_", "api_key_", "client_certificate_", "login_"], Outcome::Unauthenticated),
     (&["request_payload_too_large"], Outcome::Limited),
     (&["cors_response"], Outcome::Responded),
 ];

@@ -24,8 +24,10 @@ use proto::{
         jwt_requirement::RequiresType, requirement_rule::RequirementType,
     },
     google::protobuf::Any,
+    mesh::Outcome,
 };
 use serde_json::Value;
+use types::names::PLACEHOLDER_JWKS;
 
 use super::{BearerLogin, Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight};
 use crate::{
@@ -73,6 +75,8 @@ struct Provider {
     /// The required `iss` claim. `None` accepts any.
     issuer: Option<String>,
     keys: Vec<Key>,
+    /// Whether the control plane has not been able to fetch the keys.
+    lacks_jwks: bool,
     forward: bool,
     payload_header: Option<HeaderName>,
     /// Each with the path to its claim.
@@ -124,10 +128,18 @@ impl JwtError {
         }
     }
 
-    fn local_reply(self) -> LocalReply {
+    /// `provider`: the one that has expected the JWT.
+    fn local_reply(self, provider: Option<&Provider>) -> LocalReply {
+        let outcome = match self {
+            Self::Missing | Self::Malformed | Self::Expired | Self::TooMany => Outcome::Unauthenticated,
+            Self::NoKey | Self::Signature if provider.is_some_and(|one| one.lacks_jwks) => Outcome::ProviderFailed,
+            // A wrong issuer, audience or JWKS in the policy rejects tokens that used to pass.
+            _ => Outcome::Denied,
+        };
         let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
         let details = format!("jwt_authn_access_denied{{{}}}", self.text().replace(' ', "_"));
-        LocalReply::denying(DenialReason::InvalidJwt(self.text()), details, status, self.text())
+        let reply = LocalReply::denying(DenialReason::InvalidJwt(self.text()), details, status, self.text());
+        LocalReply { outcome, ..reply.with_source(provider.and_then(|one| one.source.clone())) }
     }
 }
 
@@ -270,8 +282,7 @@ impl HttpFilter for JwtAuthn {
         if let Ok(challenge) = HeaderValue::try_from(format!("Bearer realm=\"{realm}\"{error}")) {
             request.head.extensions.insert(Challenge(challenge));
         }
-        let source = self.providers.get(provider).and_then(|provider| provider.source.clone());
-        Decision::LocalReply(failure.local_reply().with_source(source))
+        Decision::LocalReply(failure.local_reply(self.providers.get(provider)))
     }
 
     fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
@@ -393,6 +404,7 @@ impl Provider {
             Some(JwksSourceSpecifier::LocalJwks(source)) => inline("local_jwks", Some(source))?,
             _ => return Err(XdsError::Unsupported("JwtProvider without local_jwks".to_owned())),
         };
+        let lacks_jwks = keys == PLACEHOLDER_JWKS.as_bytes();
         let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| XdsError::invalid("local_jwks", error))?;
         let audiences = mem::take(&mut wire.audiences);
         let leeway = mem::take(&mut wire.clock_skew_seconds);
@@ -408,6 +420,7 @@ impl Provider {
             source: source_of_rule("RequestAuthentication", name),
             issuer: Some(mem::take(&mut wire.issuer)).filter(|issuer| !issuer.is_empty()),
             keys: keys.keys.iter().filter_map(|key| Key::new(key, &audiences, leeway)).collect(),
+            lacks_jwks,
             forward: mem::take(&mut wire.forward),
             payload_header: payload_header.map(header).transpose()?,
             claim_headers: claim_headers.collect::<Result<_, _>>()?,

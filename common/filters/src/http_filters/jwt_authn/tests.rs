@@ -117,6 +117,22 @@ fn policies_see_only_the_restricted_claims_of_a_token_that_replaces_a_session() 
 }
 
 #[test]
+fn missing_keys_are_a_failure_of_the_provider_and_not_of_the_client() {
+    let source =
+        DataSource { specifier: Some(Specifier::InlineString(PLACEHOLDER_JWKS.to_owned())), ..DataSource::default() };
+    let unfetched =
+        JwtProvider { jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(source)), ..provider("a") };
+    let [fetched, unfetched] = [provider("a"), unfetched].map(|wire| Provider::compile("a", wire).unwrap());
+    for (error, provider, expected) in [
+        (JwtError::NoKey, &unfetched, Outcome::ProviderFailed),
+        (JwtError::NoKey, &fetched, Outcome::Denied),
+        (JwtError::Expired, &fetched, Outcome::Unauthenticated),
+    ] {
+        assert_eq!(error.local_reply(Some(provider)).outcome, expected);
+    }
+}
+
+#[test]
 fn audiences_may_differ_in_a_trailing_slash_only() {
     for (configured, claimed, is_accepted) in [
         ("https://a", "https://a/", true),

@@ -24,6 +24,7 @@ use proto::{
     },
     google::protobuf::Empty,
 };
+use types::names::PLACEHOLDER_JWKS;
 
 use super::NamedFilter;
 use crate::encode::wire::value_match;
@@ -32,11 +33,6 @@ use crate::encode::wire::value_match;
 pub(super) const NAME: &str = "envoy.filters.http.jwt_authn";
 /// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = "payload";
-/// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with
-/// an empty JWKS, and keep the old listener without the policy. No private key is known for this point: its `x` is the
-/// first one on the curve from the SHA-256 of "meshstore: no JWKS".
-const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
-"y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
 
 /// The `jwt_authn` filter with all providers of a listener. `None` without any.
 pub(super) fn encode(providers: &[(&Source, &model::JwtProvider)]) -> Option<NamedFilter> {
