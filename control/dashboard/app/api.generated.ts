@@ -152,7 +152,7 @@ affected: Array<IncidentNode>,
  */
 since: number | null,
 /**
- * The last change in the minute before that.
+ * The last change in the minute before that which is still in effect, and can have caused it.
  */
 revision: number | null, };
 
@@ -262,7 +262,11 @@ outcome: string,
 /**
  * Percent of all requests and connections.
  */
-percent: number, };
+percent: number,
+/**
+ * The resource that has caused the last of them, as "KIND NAMESPACE/NAME".
+ */
+source: string | null, };
 
 /**
  * `GET /v1/mesh/services?seconds=60`

@@ -40,7 +40,8 @@ export function health(calls, time) {
 
 function replies(calls, time) {
   const { repliesPerSecond, requestsPerSecond } = stats(calls, time);
-  return repliesPerSecond > 0 ? [{ outcome: "denied", percent: (100 * repliesPerSecond) / requestsPerSecond }] : [];
+  const percent = (100 * repliesPerSecond) / requestsPerSecond;
+  return repliesPerSecond > 0 ? [{ outcome: "denied", percent, source: null }] : [];
 }
 
 export const measured = (calls, time) => ({

@@ -240,7 +240,7 @@ impl Drawing {
             slow: status.is_slow(),
             reason: status.reason,
             stats: TrafficStats::new(&edge.traffic, seconds),
-            replies: replies(&edge.traffic),
+            replies: replies(&edge),
         });
         (nodes.collect(), edges.collect())
     }

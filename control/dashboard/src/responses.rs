@@ -188,6 +188,8 @@ pub(crate) struct Reply {
     pub(crate) outcome: String,
     /// Percent of all requests and connections.
     pub(crate) percent: f64,
+    /// The resource that has caused the last of them, as "KIND NAMESPACE/NAME".
+    pub(crate) source: Option<String>,
 }
 
 /// `GET /v1/mesh/services?seconds=60`

@@ -236,7 +236,7 @@ fn neighbours<'a>(
         slow: health(&node_key).is_slow(),
         reason: health(&node_key).reason,
         stats: TrafficStats::new(&edge.traffic, view.traffic.seconds),
-        replies: replies(&edge.traffic),
+        replies: replies(&edge),
     };
     merged.into_iter().map(neighbour).collect()
 }

@@ -2,8 +2,11 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use observe::counts::{error_percent, failures, number, percent, quantile, requests, rounded};
-use proto::mesh::Traffic;
+use observe::{
+    counts::{error_percent, failures, number, percent, quantile, requests, rounded},
+    diagnosis::MergedEdge,
+};
+use proto::mesh::{Outcome, Traffic};
 
 use crate::responses::{Reply, TrafficStats};
 
@@ -34,11 +37,16 @@ impl TrafficStats {
 }
 
 /// The replies of the mesh on an edge, the most frequent first.
-pub(crate) fn replies(traffic: &Traffic) -> Vec<Reply> {
+pub(crate) fn replies(MergedEdge { traffic, reply_sources, .. }: &MergedEdge) -> Vec<Reply> {
     let all = requests(traffic) + traffic.connections + traffic.replies();
     let mut counts: Vec<_> = traffic.replies_by_outcome().collect();
     counts.sort_by_key(|(_, count)| Reverse(*count));
-    counts.into_iter().map(|(outcome, count)| Reply { outcome: outcome.name(), percent: percent(count, all) }).collect()
+    let reply = |(outcome, count): (Outcome, u64)| Reply {
+        outcome: outcome.name(),
+        percent: percent(count, all),
+        source: reply_sources.get(&outcome.key()).cloned(),
+    };
+    counts.into_iter().map(reply).collect()
 }
 
 pub(crate) fn milliseconds(span: Duration) -> f64 {

@@ -80,12 +80,14 @@ export function failures(stats: TrafficStats): string | undefined {
 /** An outcome in words, such as "connect refused". */
 export const outcomeText = (outcome: string) => outcome.replaceAll("_", " ");
 
-/** For example "83 % limited". */
-export const replyText = (reply: Reply) => `${percent(reply.percent)} ${outcomeText(reply.outcome)}`;
+const replyShare = (reply: Reply) => `${percent(reply.percent)} ${outcomeText(reply.outcome)}`;
+
+/** For example "83 % limited (RateLimit default/api)". */
+export const replyText = (reply: Reply) => replyShare(reply) + (reply.source ? ` (${reply.source})` : "");
 
 /** What is most notable about an edge: its most frequent reply of the mesh, its failures, or else its latency. */
 export function edgeSummary({ stats, replies: [reply] }: { stats: TrafficStats; replies: Reply[] }) {
-  if (reply && stats.hungRequests === 0 && reply.percent >= stats.errorPercent) return replyText(reply);
+  if (reply && stats.hungRequests === 0 && reply.percent >= stats.errorPercent) return replyShare(reply);
   return failures(stats) ?? p99(stats);
 }
 
