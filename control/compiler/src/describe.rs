@@ -17,7 +17,7 @@ mod routes;
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
-use resources::{Id, Kind, Protocol, Resource, Spec, StoredResource, covers};
+use resources::{Protocol, StoredResource};
 use types::{ClusterDomain, Revision};
 
 use crate::{
@@ -217,29 +217,6 @@ impl MeshDescription {
         let effects = candidates
             .filter_map(|stored| Some((stored, subject.effect_of(stored, &routes::served(&translator, stored))?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
-    }
-
-    /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host
-    /// name. False if that cannot be determined.
-    pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
-        let applies = || {
-            let (compiled, by_host) = self.indexed()?;
-            let id = Id::new(Kind::of_name(&earlier.group, &earlier.kind)?, &earlier.namespace, &earlier.name);
-            let (resource, _) = Resource::from_redacted(&id, &earlier.json).ok()?;
-            let stored = StoredResource::new(resource, Revision::FIRST, Revision::FIRST);
-            let stored = StoredResource { domain: compiled.snapshot.domain.clone(), ..stored };
-            Some(match &stored.resource.spec {
-                // These have an effect only while no other resource takes precedence, which is not known for the past.
-                Spec::Service(_) => stored.fqdn(&id.name) == host,
-                Spec::DestinationRule(rule) => covers(&stored.fqdn(&rule.host), host),
-                _ => {
-                    let service = DescribedService::new(&compiled, &by_host, compiled.registry.first(host)?);
-                    let routes = routes::served(&Translator::new(&compiled), &stored);
-                    service.effect_of(&Arc::new(stored), &routes).is_some()
-                }
-            })
-        };
-        applies().unwrap_or(false)
     }
 
     /// At most `max` resources whose names contain `text`, in lower case.

@@ -22,5 +22,5 @@ mod tests;
 mod walk;
 
 pub use call::{ExplainError, explain};
-pub use plan::{Impact, plan};
+pub use plan::{Impact, effects_on, plan};
 pub use suggest::{callee_key, suggest, used_port};

@@ -45,6 +45,47 @@ pub fn plan(
     is_deadline_exceeded: &dyn Fn() -> bool,
 ) -> Impact {
     let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
+    let mut impact = replay_calls(&sides, reported, is_deadline_exceeded);
+    for proxy in &sides[0].connected {
+        if is_deadline_exceeded() {
+            impact.skipped_proxies += 1;
+        } else if differs(&before_and_after(&sides, proxy)) {
+            impact.changed_proxies.push(proxy.id.clone());
+        }
+    }
+    impact.changed_proxies.sort();
+    impact.changed_proxies.dedup();
+    impact
+}
+
+/// What a change that has already been made does to the calls to the service `host`. `None` if the deadline is exceeded.
+pub fn effects_on(
+    host: &str,
+    [before, after]: [&CompiledMesh; 2],
+    mut reported: Vec<ProxyCalls>,
+    is_deadline_exceeded: &dyn Fn() -> bool,
+) -> Option<Vec<Effect>> {
+    for ProxyCalls { proxy, calls, .. } in &mut reported {
+        let proxy = Proxy::from(proxy.clone().unwrap_or_default());
+        let is_callee = after.hosts_of(&proxy).iter().any(|own| own.name() == host);
+        calls.retain(|call| {
+            let called = ClusterName::parse(&call.cluster).and_then(ClusterName::host);
+            if call.inbound { is_callee } else { called.unwrap_or_default() == host }
+        });
+        // The change may be why a call was rejected.
+        for call in calls {
+            call.rejected = false;
+        }
+    }
+    let sides = [before, after].map(|compiled| Proxies::new(compiled, &reported, &[]));
+    let Impact { calls, .. } = replay_calls(&sides, &reported, is_deadline_exceeded);
+    let effects: BTreeSet<_> = calls.iter().map(AffectedCall::effect).collect();
+    (!is_deadline_exceeded()).then(|| effects.into_iter().collect())
+}
+
+/// The impact on calls, without that on proxies.
+fn replay_calls(sides: &[Proxies<'_>; 2], reported: &[ProxyCalls], is_deadline_exceeded: &dyn Fn() -> bool) -> Impact {
+    let [before, after] = sides.each_ref().map(|side| side.compiled);
     let mut impact = Impact::default();
     let is_api_changed = api_differs(before, after);
     let proxies: Vec<_> = reported.iter().map(|one| Proxy::from(one.proxy.clone().unwrap_or_default())).collect();
@@ -52,7 +93,7 @@ pub fn plan(
     let mut demands = Demands::default();
     let mut replays = Vec::new();
     for (proxy, ProxyCalls { calls, .. }) in proxies.iter().zip(reported) {
-        let is_changed = |xds_type: &ResourceType| differs_in(&before_and_after(&sides, proxy), *xds_type);
+        let is_changed = |xds_type: &ResourceType| differs_in(&before_and_after(sides, proxy), *xds_type);
         let of_proxy = LazyCell::new(|| unevaluated.iter().find(|change| change.xds_types.iter().any(is_changed)));
         for call in calls.iter().filter(|call| !call.rejected) {
             if is_deadline_exceeded() {
@@ -70,7 +111,7 @@ pub fn plan(
                 let reason = format!("a replay does not show the effect of {}", change.field);
                 (Effect::NotEvaluated, reason, change.resource.clone())
             });
-            let effects = [compare(&sides, proxy, call, &walks), timeout_effect(&walks, call), of_api, of_field];
+            let effects = [compare(sides, proxy, call, &walks), timeout_effect(&walks, call), of_api, of_field];
             replays.push((proxy, call, walks[0].api_call.clone(), effects.into_iter().flatten().collect()));
         }
     }
@@ -87,15 +128,6 @@ pub fn plan(
         }
         Some((identity(proxy, before.trust_domain()).filter(|_| !call.inbound), call, affected))
     });
-    for proxy in &sides[0].connected {
-        if is_deadline_exceeded() {
-            impact.skipped_proxies += 1;
-        } else if differs(&before_and_after(&sides, proxy)) {
-            impact.changed_proxies.push(proxy.id.clone());
-        }
-    }
-    impact.changed_proxies.sort();
-    impact.changed_proxies.dedup();
     impact.calls = merge(call_effects.collect());
     impact
 }

@@ -9,7 +9,7 @@ use proto::mesh::{
     affected_call::Effect, explain_step::Outcome,
 };
 
-use crate::{ExplainError, explain, plan, suggest};
+use crate::{ExplainError, effects_on, explain, plan, suggest};
 
 const SHOP: &str = "spiffe://cluster.local/ns/default/sa/shop";
 const ORDERS: &str = "orders.default.svc.cluster.local";
@@ -302,6 +302,27 @@ fn a_plan_names_the_calls_that_a_change_affects() {
             && !timed_out.calls.is_empty()
             && timed_out.calls.iter().all(|call| call.effect() == NotEvaluated)
     );
+}
+
+#[test]
+fn a_past_change_has_effects_only_on_the_service_whose_calls_it_changes() {
+    let subset = routes("{route: [{destination: {host: orders, subset: v1}}]}");
+    let other_path = routes(
+        "{match: [{uri: {prefix: /unused}}], directResponse: {status: 500}}, {route: [{destination: {host: orders}}]}",
+    );
+    let deny =
+        |principal| policy(&format!("action: DENY, rules: [{{from: [{{source: {{principals: ['{principal}']}}}}]}}]"));
+    for (change, host, expected) in [
+        (subset.clone(), ORDERS, &[Effect::Rerouted][..]),
+        (subset, "api.default.svc.cluster.local", &[]),
+        (other_path, ORDERS, &[]),
+        (deny("*/sa/shop"), ORDERS, &[Effect::Denied]),
+        (deny("*/sa/other"), ORDERS, &[]),
+    ] {
+        let effects = effects_on(host, [&compile(""), &compile(&change)], reported(), &|| false);
+        assert_eq!(effects.unwrap(), expected, "{change}");
+    }
+    assert_eq!(effects_on(ORDERS, [&compile(""), &compile("")], reported(), &|| true), None);
 }
 
 #[test]

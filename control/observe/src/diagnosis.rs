@@ -39,14 +39,13 @@ pub use self::{
 pub(crate) use self::{incidents::enumerate, view::ViewCaches};
 #[cfg(test)]
 pub(crate) use self::{
-    source::{BaselineCache, DiagnosisSource},
-    suspects::{Fault, Suspects},
+    source::{BaselineCache, DiagnosisSource, RevisionQuery},
     view::diagnose,
 };
 
-/// Traffic is steady if each of the first three baselines has this many calls: about one call a second, for some
-/// minutes. The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
-const STEADY_CALLS_MIN: [u64; 3] = [10, 120, 60];
+/// Traffic is steady if each of the first four baselines has this many calls: about one call a second, for a quarter of
+/// an hour. The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
+const STEADY_CALLS_MIN: [u64; 4] = [10, 120, 300, 60];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
 /// The name of a failing provider whose resource is unknown.

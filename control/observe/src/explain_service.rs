@@ -14,19 +14,24 @@ use std::{
 
 use compiler::{CompiledMesh, Proxy};
 use control::{Caller, MeshApi, Preview};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
 use proto::mesh::{
     ApplyResponse, CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse,
     ProxyCalls, ReportedCall, SuggestRequest, SuggestResponse,
+    affected_call::Effect,
     explain_server::{Explain, ExplainServer},
     observe_client::ObserveClient,
 };
 use tonic::{Request, Response, Status};
-use types::{UserRole, names::ClusterName, rfc3339, rounded_duration};
+use types::{Revision, UserRole, names::ClusterName, rfc3339, rounded_duration};
 
 use crate::{
     Observer, calls,
     counts::requests,
-    history::{RAW_RESOLUTION, TRAFFIC_RETENTION},
+    history::{RAW_RESOLUTION, RAW_RETENTION, TRAFFIC_RETENTION},
     last_uses::{PAUSE_SECONDS_MAX, UseTable},
     report::unix_time,
     visibility,
@@ -41,6 +46,10 @@ pub struct ExplainService {
     state: Arc<Observer>,
     api: MeshApi,
 }
+
+/// The result of [`Observer::plan_revision`]; `None` if the plan has exceeded its time limit. The plan goes on while
+/// nobody waits for it.
+pub(crate) type PlannedEffects = Shared<BoxFuture<'static, Option<Vec<Effect>>>>;
 
 /// The proxies and calls of all members.
 struct ClusterCalls {
@@ -176,22 +185,47 @@ impl ExplainService {
         if !sees("") {
             redact_other_namespaces(&mut reported, sees);
         }
-        let envoys = reported.iter().filter(|one| one.proxy.as_ref().is_some_and(|proxy| proxy.envoy)).count();
-        if envoys == 0 {
-            return Ok((reported, gaps));
+        if let envoys @ 1.. = reported.iter().filter(|one| is_envoy(one)).count() {
+            gaps.push(format!(
+                "{envoys} Envoys report no methods and paths, and no calls outside the service registry"
+            ));
         }
-        gaps.push(format!("{envoys} Envoys report no methods and paths, and no calls outside the service registry"));
-        let traffic = self.state.all_reports(ObserveRequest { seconds, ..ObserveRequest::default() }).await?;
-        let compiled = Arc::clone(compiled);
-        blocking(move || {
-            add_calls_of_envoys(&compiled, &mut reported, &traffic.edges);
-            (reported, gaps)
-        })
-        .await
+        Ok((self.state.with_calls_of_envoys(compiled, reported, seconds).await?, gaps))
     }
 }
 
 impl Observer {
+    /// Starts a plan that shows what a revision of the history does to the recent calls to `host`.
+    pub(crate) async fn plan_revision(&self, revision: i64, host: String) -> Option<PlannedEffects> {
+        let (after, before) = self.clients.mesh_api.without_revision(Revision::new(revision)?).await.ok()?;
+        let seconds = u32::try_from(RAW_RETENTION).ok()?;
+        let reported = self.with_calls_of_envoys(&after, self.all_calls(seconds).await.reported, seconds).await.ok()?;
+        let deadline = Instant::now() + self.limits.plan_timeout;
+        let plan = tokio::task::spawn_blocking(move || {
+            let before = CompiledMesh::new(before, after.trust_domain(), None);
+            explain::effects_on(&host, [&before, &after], reported, &|| Instant::now() > deadline)
+        });
+        Some(plan.map(|effects| effects.ok().flatten()).boxed().shared())
+    }
+
+    async fn with_calls_of_envoys(
+        &self,
+        compiled: &Arc<CompiledMesh>,
+        mut reported: Vec<ProxyCalls>,
+        seconds: u32,
+    ) -> Result<Vec<ProxyCalls>, Status> {
+        if !reported.iter().any(is_envoy) {
+            return Ok(reported);
+        }
+        let traffic = self.all_reports(ObserveRequest { seconds, ..ObserveRequest::default() }).await?;
+        let compiled = Arc::clone(compiled);
+        blocking(move || {
+            add_calls_of_envoys(&compiled, &mut reported, &traffic.edges);
+            reported
+        })
+        .await
+    }
+
     /// The proxies of this member, and their calls of the last `seconds`.
     pub fn own_calls(&self, seconds: u32) -> CallsResponse {
         let connected = self.connected.verified();
@@ -276,6 +310,10 @@ fn redact_other_namespaces(reported: &mut [ProxyCalls], is_granted: impl Fn(&str
             call.path.clear();
         }
     }
+}
+
+fn is_envoy(reported: &ProxyCalls) -> bool {
+    reported.proxy.as_ref().is_some_and(|proxy| proxy.envoy)
 }
 
 /// Adds the edges of Envoys as calls without details: one for each port that the edge may have used.

@@ -102,34 +102,6 @@ fn a_search_finds_the_service_that_a_resource_changes() {
 }
 
 #[test]
-fn a_deleted_resource_is_attributed_to_the_services_that_it_named() {
-    let mesh = described(BOOKINFO);
-    let route =
-        |host| format!(r#"{{"hosts": ["{host}"], "http": [{{"route": [{{"destination": {{"host": "{host}"}}}}]}}]}}"#);
-    let selector = |app| format!(r#"{{"selector": {{"matchLabels": {{"app": "{app}"}}}}}}"#);
-    for name in ["reviews", "ratings"] {
-        for (group, kind, spec) in [
-            ("networking.istio.io", "VirtualService", route(name)),
-            ("networking.istio.io", "DestinationRule", format!(r#"{{"host": "{name}"}}"#)),
-            ("security.istio.io", "AuthorizationPolicy", selector(name)),
-        ] {
-            let metadata = r#"{"name": "gone", "namespace": "default"}"#;
-            let json =
-                format!(r#"{{"apiVersion": "{group}/v1", "kind": "{kind}", "metadata": {metadata}, "spec": {spec}}}"#);
-            let earlier = proto::mesh::Resource {
-                group: group.into(),
-                kind: kind.into(),
-                namespace: "default".into(),
-                name: "gone".into(),
-                json,
-                ..Default::default()
-            };
-            assert_eq!(mesh.would_apply(&earlier, REVIEWS), name == "reviews", "{kind} of {name}");
-        }
-    }
-}
-
-#[test]
 fn gateways_of_both_apis_need_a_proxy_and_their_secrets() {
     let mesh = described(
         "{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: a}, spec: {selector: {istio: ingress}, servers: \

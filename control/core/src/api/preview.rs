@@ -2,12 +2,14 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use client::ClientError;
 use compiler::{CompiledMesh, Snapshot, resource_diff};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, PlanRequest, ResourceDiff, change::Action,
 };
 use resources::{Documents, Key, StoredResource};
 use tonic::Status;
+use types::Revision;
 
 use super::MeshApi;
 use crate::{config_store::blocking, peer::Caller, status::status};
@@ -42,6 +44,25 @@ impl MeshApi {
     /// The store has failed.
     pub async fn compiled(&self) -> Result<Arc<CompiledMesh>, Status> {
         self.config_store.newest().await.map_err(|error| status(&error))
+    }
+
+    /// The configuration now, and as it would be without those changes of a revision that are still in effect.
+    ///
+    /// # Errors
+    /// The history does not cover the revision, or the store has failed.
+    pub async fn without_revision(&self, revision: Revision) -> Result<(Arc<CompiledMesh>, Snapshot), ClientError> {
+        let compiled = self.config_store.newest().await?;
+        let index = self.history.index().await?;
+        let before = Revision::new(revision.get() - 1).unwrap_or(revision);
+        let undone = self.history.undo(&index, [before, index.revision], &self.cipher, |_| true).await?;
+        let mut without = compiled.snapshot.clone();
+        for (key, undo) in undone.into_iter().filter(|(_, undo)| undo.last_changed == revision) {
+            match undo.replaced?.and_then(|value| self.cipher.read(&value)) {
+                Some(record) => without.load(record),
+                None => without.delete(&key),
+            }
+        }
+        Ok((compiled, without))
     }
 
     /// Makes a dry run as `author`, with all checks of its role. Returns the result, and a preview if that has no

@@ -9,15 +9,15 @@ use std::{fs, sync::Arc, time::Duration};
 use compiler::{EndpointDescription, ServiceDescription};
 use parking_lot::Mutex;
 use proto::mesh::{
-    HistoryEntry, ObserveRequest, ObservedProxy, Outcome, ProxiesResponse, ProxyState, Traffic, TrafficPeer,
-    TrafficResponse,
+    AccessLogEntry, HistoryEntry, ObserveRequest, ObservedProxy, Outcome, ProxiesResponse, ProxyState,
+    RecordedRequestsRequest, Traffic, TrafficPeer, TrafficResponse, affected_call::Effect,
 };
 use tonic::Status;
 use types::SpiffeId;
 
 use super::tracker::Tracker;
 use crate::{
-    diagnosis::{BaselineCache, Catalog, DiagnosisSource, Fault, MeshView, Suspects, diagnose},
+    diagnosis::{BaselineCache, Catalog, DiagnosisSource, MeshView, RevisionQuery, diagnose},
     edges::both_sides,
     history::{Capacity, EdgeKey, History, RAW_RESOLUTION},
     problems::{Observations, Problems, evaluate},
@@ -72,7 +72,9 @@ async fn packet_loss_at_a_host() {
 
 #[tokio::test]
 async fn traffic_that_stops() {
-    assert_incident("", &["The traffic from clients to edge has stopped"], "MeshTrafficStopped").await;
+    let mut shop = Replay::of_healthy_shop().await;
+    steps(&recording("healthy"), 700).for_each(|step| shop.receive(step));
+    shop.assert_incident("", &["The traffic from clients to edge has stopped"], "MeshTrafficStopped").await;
 }
 
 /// This outage is written by hand. It begins within a step, and clients that wait for a timeout send few requests.
@@ -88,18 +90,8 @@ async fn failures_count_from_the_start_of_their_incident() {
     assert_eq!(problem.description, "At web, 100 % of the requests fail.");
 }
 
-/// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the repair.
 async fn assert_incident(traffic: &str, cause: &[&str], alert_name: &str) {
-    let mut shop = Replay::of_healthy_shop().await;
-    shop.play(traffic, 150).await;
-    assert_eq!(shop.alerts(), [(alert_name, true)]);
-    assert_eq!(shop.problems.active.len(), 1, "{:#?}", shop.problems.active);
-    for summary in shop.tracker.alerts.values().map(|alert| &alert.summary).chain([&shop.problems.active[0].summary]) {
-        assert!(cause.iter().all(|text| summary.contains(text)), "{summary}");
-    }
-    shop.play(&recording("healthy"), 100).await;
-    assert!(shop.problems.active.is_empty(), "{:#?}", shop.problems.active);
-    assert_eq!(shop.alerts(), [(alert_name, false)]);
+    Replay::of_healthy_shop().await.assert_incident(traffic, cause, alert_name).await;
 }
 
 struct Replay {
@@ -107,8 +99,8 @@ struct Replay {
     now: u64,
     proxies: &'static [Proxy],
     services: Vec<ServiceDescription>,
-    /// The changes of the configuration, the newest first. A resource applies to the service with its name.
-    changes: Vec<HistoryEntry>,
+    /// The changes of the configuration, the newest first. Each has its effect on the service with its name.
+    changes: Vec<(HistoryEntry, Option<Effect>)>,
     /// The resource and the details of each failure of a provider.
     provider_failure: (&'static str, &'static str),
     history: Mutex<History>,
@@ -140,6 +132,26 @@ impl Replay {
         replay.evaluate().await;
         assert!(replay.problems.active.is_empty(), "{:#?}", replay.problems.active);
         replay
+    }
+
+    /// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the repair.
+    async fn assert_incident(mut self, traffic: &str, cause: &[&str], alert_name: &str) {
+        self.play(traffic, 150).await;
+        assert_eq!(self.alerts(), [(alert_name, true)]);
+        let (_, problem) = self.only_problem();
+        for summary in self.tracker.alerts.values().map(|alert| alert.summary.as_str()).chain([problem]) {
+            assert!(cause.iter().all(|text| summary.contains(text)), "{summary}");
+        }
+        self.play(&recording("healthy"), 100).await;
+        assert!(self.problems.active.is_empty(), "{:#?}", self.problems.active);
+        assert_eq!(self.alerts(), [(alert_name, false)]);
+    }
+
+    /// The name and the summary of the one problem.
+    #[track_caller]
+    fn only_problem(&self) -> (&str, &str) {
+        assert_eq!(self.problems.active.len(), 1, "{:#?}", self.problems.active);
+        (self.problems.active[0].kind.name, self.problems.active[0].summary.as_str())
     }
 
     async fn play(&mut self, traffic: &str, seconds: u64) {
@@ -200,17 +212,18 @@ impl DiagnosisSource for Replay {
         service(name, &[]).host
     }
 
-    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects> {
-        let mut history = self.changes.clone();
-        fault.retain_possible_causes(&mut history, "");
-        let start = micros(fault.step.start)..micros(fault.step.end);
-        let applies = |entry: &&HistoryEntry| {
-            let mut resources = entry.changes.iter().filter_map(|change| change.resource.as_ref());
-            resources.any(|resource| service(&resource.name, &[]).host == fault.host)
-        };
-        let window = start.start - micros(60)..start.end;
-        let changes = history.iter().filter(applies).filter(|entry| window.contains(&entry.time));
-        Suspects::new(&changes.map(|entry| (entry.revision, entry.time)).collect::<Vec<_>>(), &start)
+    async fn requests(&self, _: RecordedRequestsRequest) -> Vec<AccessLogEntry> {
+        Vec::new()
+    }
+
+    async fn changes_since(&self, since: i64) -> Vec<HistoryEntry> {
+        self.changes.iter().map(|(entry, _)| entry).filter(|entry| entry.time >= since).cloned().collect()
+    }
+
+    async fn effects(&self, query: RevisionQuery) -> Option<Vec<Effect>> {
+        let (entry, effect) = self.changes.iter().find(|(entry, _)| entry.revision == query.revision)?;
+        let name = &entry.changes[0].resource.as_ref()?.name;
+        Some(effect.filter(|_| service(name, &[]).host == query.host).into_iter().collect())
     }
 }
 

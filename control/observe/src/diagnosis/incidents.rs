@@ -310,7 +310,7 @@ async fn find_onset(
     let since = onset(symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
     let steps = if symptom == Symptom::Hung { 2 } else { 1 };
     let is_absent = symptom == Symptom::Endpoints || analysis.absence(cause).is_some();
-    let suspects = source.suspect_changes(&Fault { host, symptom, is_absent, step: since..since + steps * step }).await;
+    let suspects = Fault { host, symptom, is_absent, step: since..since + steps * step }.suspects(source).await;
     // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
     let from = if until >= since + 2 * step { since + step } else { since };
     let traffic = match until.next_multiple_of(step).saturating_sub(from) {

@@ -5,13 +5,14 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use proto::mesh::{ObserveRequest, TrafficResponse};
+use proto::mesh::{
+    AccessLogEntry, HistoryEntry, ObserveRequest, RecordedRequestsRequest, TrafficResponse, affected_call::Effect,
+};
 use tonic::Status;
 
 use super::{
     catalog::{Catalog, NamespacedName},
     sums::TrafficSums,
-    suspects::{Fault, Suspects},
 };
 use crate::{ResponseCache, edges::counted_once};
 
@@ -27,6 +28,16 @@ pub type TimeRange = (u64, u32);
 /// The baselines that latencies are compared with.
 pub(crate) type BaselineCache = ResponseCache<TimeRange, Option<Arc<TrafficSums>>>;
 
+/// Asks what a revision does to the calls to a service.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RevisionQuery {
+    pub(crate) revision: i64,
+    /// How many of its resources no later revision has changed. If that number falls, the answer may change.
+    pub(crate) resources: usize,
+    /// The host name of the service.
+    pub(crate) host: String,
+}
+
 /// The input of `diagnose`.
 pub(crate) trait DiagnosisSource {
     /// The time since the Unix epoch.
@@ -39,8 +50,14 @@ pub(crate) trait DiagnosisSource {
 
     fn service_host(&self, service: &NamespacedName) -> String;
 
-    /// The changes that may have caused a fault.
-    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects>;
+    /// The requests of the flight recorder; empty if they cannot be read.
+    async fn requests(&self, query: RecordedRequestsRequest) -> Vec<AccessLogEntry>;
+
+    /// The changes of the configuration since a time in microseconds, the newest first; empty if they cannot be read.
+    async fn changes_since(&self, since: i64) -> Vec<HistoryEntry>;
+
+    /// The effects that a plan finds. `None` if it has failed, or is not finished yet.
+    async fn effects(&self, query: RevisionQuery) -> Option<Vec<Effect>>;
 }
 
 /// `None` if the time range cannot be read.

@@ -1,7 +1,6 @@
 //! Correlates the start of an incident with the configuration changes that may have caused it.
 //!
-//! - A revision is a suspect only for a resource that it was the last to change, and that can cause the symptom. That
-//!   resource must apply to the service, or have applied to it, or have sent the reply.
+//! - A revision is a suspect only while it is in effect, and only if a plan shows that it affects calls to the cause.
 //! - Metrics tell the start only to within a step. A change in that step may be the cause, or a reaction to the
 //!   incident.
 //! - So a change is ruled out if a recorded failure precedes it. Otherwise the summary does not claim that it came
@@ -9,74 +8,94 @@
 
 use std::{collections::HashSet, fmt, ops::Range};
 
-use compiler::ResourceDescription;
-use proto::mesh::{
-    AccessLogEntry, GetRequest, HistoryEntry, HistoryRequest, Outcome, RecordedRequestsRequest, Resource, TapFilter,
-    change::Action,
-};
+use proto::mesh::{AccessLogEntry, Outcome, RecordedRequestsRequest, TapFilter, affected_call::Effect};
 
-use super::health::Symptom;
-use crate::{Observer, history::MINUTE};
+use super::{
+    health::Symptom,
+    source::{DiagnosisSource, RevisionQuery},
+};
+use crate::history::MINUTE;
 
 /// The revisions that a summary names: the newest.
 const NAMED_MAX: usize = 3;
-/// The earlier versions of resources that are read for one incident.
-const READS_MAX: usize = 10;
+/// The revisions that are planned for one incident. Each plan compiles the configuration.
+const PLANS_MAX: usize = 10;
 const MICROS_PER_SECOND: i64 = 1_000_000;
 /// How long a change usually takes to show in the metrics.
 const CLOSE_MICROS: i64 = 3 * MICROS_PER_SECOND;
 
 /// What is known of the start of an incident.
-pub(crate) struct Fault {
+pub(super) struct Fault {
     /// The host name of the service whose calls show it.
-    pub(crate) host: String,
-    pub(crate) symptom: Symptom,
+    pub(super) host: String,
+    pub(super) symptom: Symptom,
     /// Whether the application is down or unreachable.
-    pub(crate) is_absent: bool,
+    pub(super) is_absent: bool,
     /// It began in this time range, in seconds of Unix time.
-    pub(crate) step: Range<u64>,
+    pub(super) step: Range<u64>,
 }
 
 impl Fault {
-    /// Removes the changes that a later revision has replaced or rolled back, and those that cannot cause this fault.
-    /// `history` has the newest entry first. `source`: the resource that has sent the reply, if one is known.
-    pub(crate) fn retain_possible_causes(&self, history: &mut [HistoryEntry], source: &str) {
+    /// The revisions that may have caused it. `None` without any.
+    pub(super) async fn suspects(&self, source: &impl DiagnosisSource) -> Option<Suspects> {
+        let micros = |seconds| i64::try_from(seconds).ok()?.checked_mul(MICROS_PER_SECOND);
+        let history = source.changes_since(micros(self.step.start.saturating_sub(MINUTE))?).await;
+        let mut start = micros(self.step.start)?..micros(self.step.end)?;
+        if let Some(time) = self.first_failure(source).await {
+            start = start.start.min(time)..start.end.min(time);
+        }
         let mut changed_later = HashSet::new();
-        for entry in history {
-            entry.changes.retain(|change| {
-                change.resource.as_ref().is_some_and(|resource| {
-                    let name = full_name(resource);
-                    let is_possible = name == source || self.can_follow_from(&resource.kind);
-                    changed_later.insert(name) && is_possible
-                })
-            });
-        }
-    }
-
-    fn can_follow_from(&self, kind: &str) -> bool {
-        match self.symptom {
-            // No route or policy stops an application or drops packets. But a service can name wrong endpoints.
-            _ if self.is_absent => matches!(kind, "Service" | "ServiceEntry" | "ServiceImport"),
-            Symptom::Replies(Outcome::Denied | Outcome::ProviderFailed) => {
-                matches!(
-                    kind,
-                    "AuthorizationPolicy" | "PeerAuthentication" | "RequestAuthentication" | "TrafficExtension"
-                )
+        let mut candidates = Vec::new();
+        for entry in &history {
+            let changed = entry.changes.iter().filter_map(|change| change.resource.as_ref());
+            let in_effect = changed.filter(|one| changed_later.insert((&one.kind, &one.namespace, &one.name))).count();
+            if in_effect > 0 && entry.time < start.end {
+                candidates.push((entry, in_effect));
             }
-            // These only reply, or only observe.
-            _ => !matches!(kind, "AuthorizationPolicy" | "RateLimit" | "Telemetry" | "Objective"),
+        }
+        let mut changes = Vec::new();
+        for (entry, resources) in candidates.into_iter().take(PLANS_MAX) {
+            let query = RevisionQuery { revision: entry.revision, resources, host: self.host.clone() };
+            if source.effects(query).await?.into_iter().any(|effect| self.can_follow_from(effect)) {
+                changes.push((entry.revision, entry.time));
+                if entry.time < start.start {
+                    break;
+                }
+            }
+        }
+        Suspects::new(&changes, &start)
+    }
+
+    fn can_follow_from(&self, effect: Effect) -> bool {
+        match effect {
+            Effect::Fails => true,
+            // Neither a route nor a policy stops an application, or drops its packets.
+            _ if self.is_absent => false,
+            Effect::Denied => matches!(self.symptom, Symptom::Replies(_)),
+            Effect::Rerouted => !matches!(self.symptom, Symptom::Replies(Outcome::Denied | Outcome::ProviderFailed)),
+            Effect::NotEvaluated => true,
         }
     }
-}
 
-/// Formats `KIND NAMESPACE/NAME`, as proxies name the source of a reply.
-fn full_name(Resource { kind, namespace, name, .. }: &Resource) -> String {
-    format!("{kind} {namespace}/{name}")
+    /// When the first recorded request with the symptom has completed, in microseconds of Unix time.
+    async fn first_failure(&self, source: &impl DiagnosisSource) -> Option<i64> {
+        let Self { host, symptom, step, .. } = self;
+        let query = RecordedRequestsRequest {
+            filter: Some(TapFilter { service: host.clone(), failed: true, ..TapFilter::default() }),
+            until: i64::try_from(step.end).ok()?,
+            // A request counts in the step of its report, which follows within a second.
+            seconds: u32::try_from(step.end - step.start + 1).ok()?,
+            limit: u32::MAX,
+            ..RecordedRequestsRequest::default()
+        };
+        let recorded = source.requests(query).await.into_iter().filter(|request| shows(*symptom, request));
+        recorded.map(|request| request.time.saturating_add_unsigned(request.duration_micros)).min()
+    }
 }
 
 /// The revisions that may have caused an incident. It displays as a sentence.
 #[derive(Debug)]
-pub(crate) struct Suspects {
+pub(super) struct Suspects {
     /// At least one, in ascending order.
     revisions: Vec<i64>,
     /// The longest time that can lie between one of them and the start, in seconds.
@@ -87,7 +106,7 @@ pub(crate) struct Suspects {
 
 impl Suspects {
     /// `changes`: revisions with their times, the newest first. `start`: the times between which the incident began.
-    pub(crate) fn new(changes: &[(i64, i64)], start: &Range<i64>) -> Option<Self> {
+    fn new(changes: &[(i64, i64)], start: &Range<i64>) -> Option<Self> {
         let uncertain = changes.iter().take_while(|(_, time)| *time >= start.start).count();
         // The last change that certainly precedes the start is a suspect if it is close, or the only one.
         let is_suspect = |(_, time): &(i64, i64)| uncertain == 0 || start.start - time <= CLOSE_MICROS;
@@ -127,115 +146,9 @@ fn shows(symptom: Symptom, request: &AccessLogEntry) -> bool {
     }
 }
 
-/// When a request has completed, in microseconds of Unix time.
-fn completion(request: &AccessLogEntry) -> i64 {
-    request.time.saturating_add_unsigned(request.duration_micros)
-}
-
-impl Observer {
-    /// The suspects for a fault. `None` without any.
-    pub(super) async fn suspects(&self, fault: &Fault) -> Option<Suspects> {
-        let Fault { host, step, .. } = fault;
-        let micros = |seconds| i64::try_from(seconds).ok()?.checked_mul(MICROS_PER_SECOND);
-        let since = micros(step.start.saturating_sub(MINUTE))?;
-        let request = HistoryRequest { since, limit: 200, ..HistoryRequest::default() };
-        let mut history = self.clients.mesh_api.history_for(&self.viewer(), request).await.ok()?.entries;
-        let mut start = micros(step.start)?..micros(step.end)?;
-        let failure = self.first_failure(fault).await;
-        if let Some(time) = failure.as_ref().map(completion) {
-            start = start.start.min(time)..start.end.min(time);
-        }
-        let source = failure.map(|request| request.denial_source).unwrap_or_default();
-        fault.retain_possible_causes(&mut history, &source);
-        let applied = self.description.resources(host);
-        let mut reads_left = READS_MAX;
-        let mut changes = Vec::new();
-        for entry in history.iter().filter(|entry| entry.time < start.end) {
-            let is_on_path = |changed: &Resource| full_name(changed) == source || is_among(changed, &applied);
-            let applies = entry.changes.iter().any(|change| change.resource.as_ref().is_some_and(is_on_path));
-            if applies || self.has_applied_before(entry, host, &mut reads_left).await {
-                changes.push((entry.revision, entry.time));
-                if entry.time < start.start {
-                    break;
-                }
-            }
-        }
-        Suspects::new(&changes, &start)
-    }
-
-    /// The first recorded request that shows the symptom of a fault at its start.
-    async fn first_failure(&self, fault: &Fault) -> Option<AccessLogEntry> {
-        let Fault { host, symptom, step, .. } = fault;
-        let query = RecordedRequestsRequest {
-            filter: Some(TapFilter { service: host.clone(), failed: true, ..TapFilter::default() }),
-            until: i64::try_from(step.end).ok()?,
-            // A request counts in the step of its report, which follows within a second.
-            seconds: u32::try_from(step.end - step.start + 1).ok()?,
-            limit: u32::MAX,
-            ..RecordedRequestsRequest::default()
-        };
-        let recorded = self.recorded_requests(query, Some(&self.viewer())).await.ok()?;
-        recorded.into_iter().filter(|request| shows(*symptom, request)).min_by_key(completion)
-    }
-
-    /// Whether a resource that a revision has replaced or deleted applied to `host` until then.
-    async fn has_applied_before(&self, entry: &HistoryEntry, host: &str, reads_left: &mut usize) -> bool {
-        for change in &entry.changes {
-            let Some(changed) = &change.resource else { continue };
-            if change.action() == Action::Created || *reads_left == 0 {
-                continue;
-            }
-            *reads_left -= 1;
-            let request = GetRequest {
-                kind: changed.kind.clone(),
-                namespace: changed.namespace.clone(),
-                name: changed.name.clone(),
-                revision: entry.revision - 1,
-            };
-            let found = self.clients.mesh_api.get_for(&self.viewer(), request).await.unwrap_or_default();
-            if found.resources.iter().any(|earlier| self.description.would_apply(earlier, host)) {
-                return true;
-            }
-        }
-        false
-    }
-}
-
-/// Whether a changed resource is one of those that apply to a service. A step of a rollout changes only its state.
-fn is_among(changed: &Resource, applied: &[ResourceDescription]) -> bool {
-    let kind = if changed.kind == "RolloutState" { "Rollout" } else { changed.kind.as_str() };
-    applied.iter().any(|one| one.kind == kind && one.namespace == changed.namespace && one.name == changed.name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_change_must_be_in_effect_and_able_to_cause_the_symptom() {
-        let denied = Symptom::Replies(Outcome::Denied);
-        let cases: [(&[&str], Symptom, bool, &[i64]); 6] = [
-            (&["RolloutState", "AuthorizationPolicy"], denied, false, &[2]),
-            (&["RolloutState", "AuthorizationPolicy"], Symptom::Errors, false, &[1]),
-            (&["VirtualService", "VirtualService"], Symptom::Errors, false, &[2]),
-            (&["Service", "VirtualService", "AuthorizationPolicy"], Symptom::Errors, true, &[1]),
-            (&["RouteSettings", "Telemetry"], denied, false, &[1]),
-            (&["Telemetry", "Objective"], Symptom::Hung, false, &[]),
-        ];
-        for (kinds, symptom, is_absent, expected) in cases {
-            let entry = |(revision, kind): (i64, &&str)| {
-                let resource = Resource { kind: (*kind).into(), name: "web".into(), ..Resource::default() };
-                let change = proto::mesh::Change { resource: Some(resource), ..Default::default() };
-                HistoryEntry { revision, changes: vec![change], ..HistoryEntry::default() }
-            };
-            let mut history: Vec<_> = (1..).zip(kinds).map(entry).collect();
-            history.reverse();
-            let fault = Fault { host: String::new(), symptom, is_absent, step: 0..5 };
-            fault.retain_possible_causes(&mut history, "RouteSettings /web");
-            let left: Vec<_> = history.iter().filter(|one| !one.changes.is_empty()).map(|one| one.revision).collect();
-            assert_eq!(left, expected, "{kinds:?} for {symptom:?}");
-        }
-    }
 
     #[test]
     fn only_a_change_before_the_step_is_said_to_precede_the_incident() {

@@ -8,7 +8,8 @@ use std::{
 
 use control::Namespaces;
 use proto::mesh::{
-    Edge, ObjectiveState, ObserveRequest, ObservedProxy, ProxiesResponse, ServiceState, Traffic, TrafficResponse,
+    AccessLogEntry, Edge, HistoryEntry, HistoryRequest, ObjectiveState, ObserveRequest, ObservedProxy, ProxiesResponse,
+    RecordedRequestsRequest, ServiceState, Traffic, TrafficResponse, affected_call::Effect,
 };
 use tonic::Status;
 
@@ -19,14 +20,21 @@ use super::{
     health::HealthStatus,
     incidents::add_incidents,
     network::Timings,
-    source::{BaselineCache, DiagnosisSource, TimeRange, baselines},
+    source::{BaselineCache, DiagnosisSource, RevisionQuery, TimeRange, baselines},
     sums::{TrafficSums, merged_edges},
-    suspects::{Fault, Suspects},
 };
-use crate::{Observer, ResponseCache, edges::both_sides, history::MINUTE, report::unix_time, visibility};
+use crate::{
+    Observer, ResponseCache, edges::both_sides, explain_service::PlannedEffects, history::MINUTE, report::unix_time,
+    visibility,
+};
 
 /// Enough for the live view, and for a few users who query earlier time ranges.
 const BASELINES_MAX: usize = 50;
+/// The plans of revisions that are kept, and for how long.
+const PLANS_MAX: usize = 100;
+const PLAN_TTL: Duration = Duration::from_mins(5);
+/// The newest changes of the configuration that a diagnosis reads.
+const CHANGES_MAX: u32 = 200;
 
 /// The mesh in one time range.
 #[derive(Debug, Default)]
@@ -49,6 +57,7 @@ pub(crate) struct ViewCaches {
     live_view: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     baselines: BaselineCache,
+    plans: ResponseCache<RevisionQuery, Option<PlannedEffects>>,
 }
 
 impl ViewCaches {
@@ -60,6 +69,7 @@ impl ViewCaches {
             live_view: ResponseCache::new(1),
             proxies: ResponseCache::new(1),
             baselines,
+            plans: ResponseCache::new(PLANS_MAX).with_ttl(PLAN_TTL),
         }
     }
 }
@@ -150,8 +160,20 @@ impl DiagnosisSource for Observer {
         self.host_of(service)
     }
 
-    async fn suspect_changes(&self, fault: &Fault) -> Option<Suspects> {
-        self.if_store_responds(Box::pin(self.suspects(fault))).await?
+    async fn requests(&self, query: RecordedRequestsRequest) -> Vec<AccessLogEntry> {
+        Box::pin(self.recorded_requests(query, Some(&self.viewer()))).await.unwrap_or_default()
+    }
+
+    async fn changes_since(&self, since: i64) -> Vec<HistoryEntry> {
+        let request = HistoryRequest { since, limit: CHANGES_MAX, ..HistoryRequest::default() };
+        let read = async { self.clients.mesh_api.history_for(&self.viewer(), request).await.ok() };
+        self.if_store_responds(Box::pin(read)).await.flatten().unwrap_or_default().entries
+    }
+
+    async fn effects(&self, query: RevisionQuery) -> Option<Vec<Effect>> {
+        let start = Box::pin(self.plan_revision(query.revision, query.host.clone()));
+        // The plan of a large mesh may outlast this view. A later view then finds its result in the cache.
+        self.if_store_responds(async { self.views.plans.get(query, start).await.ok()??.await }).await?
     }
 }
 

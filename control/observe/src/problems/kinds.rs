@@ -69,7 +69,7 @@ kinds! {
         "A certificate of the chain in a Secret has expired.",
         "Apply the Secret with a new certificate, or check its ACME issuer.";
     TRAFFIC_STOPPED: "MeshTrafficStopped", Critical, Some(60), 10,
-        "Clients outside the mesh have called a gateway or service steadily for minutes, but not in the last minute. It ends after an hour.",
+        "Clients outside the mesh have called a gateway or service steadily for a quarter of an hour, but not in the last minute. It ends after an hour.",
         "Check the DNS records, load balancers and firewalls between the clients and the mesh.";
     HOST_UNHEALTHY: "MeshHostUnhealthy", Critical, Some(75), 30,
         "The network of a host is slow, or several services are unhealthy only on that host.",

@@ -68,7 +68,7 @@ groups:
     for: 60s
     keep_firing_for: 10s
     labels: {severity: critical}
-    annotations: {summary: "Clients outside the mesh have called a gateway or service steadily for minutes, but not in the last minute. It ends after an hour.", description: "Check the DNS records, load balancers and firewalls between the clients and the mesh."}
+    annotations: {summary: "Clients outside the mesh have called a gateway or service steadily for a quarter of an hour, but not in the last minute. It ends after an hour.", description: "Check the DNS records, load balancers and firewalls between the clients and the mesh."}
   - alert: MeshHostUnhealthy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshHostUnhealthy"}) == 1
     for: 75s

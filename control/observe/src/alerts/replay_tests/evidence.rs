@@ -1,8 +1,8 @@
 //! An incident and a revision need evidence. The traffic is written by hand, after that of Gitea behind a gateway.
 //!
-//! Gitea's health check calls PostgreSQL, and Gitea responds with 4xx in ordinary use.
+//! Gitea's health check calls its database, and Gitea responds with 4xx in ordinary use.
 
-use proto::mesh::{Change, HistoryEntry, Resource};
+use proto::mesh::{Change, HistoryEntry, Resource, affected_call::Effect};
 
 use super::{Proxy, Replay, micros};
 
@@ -29,15 +29,16 @@ fn step(lines: &[&str]) -> String {
 /// The application, just after a step of its rollout in revision 32.
 async fn gitea() -> Replay {
     let mut mesh = Replay::new(&PROXIES, &["gitea", "minio", "postgres"], &step(&[SERVED, QUERIES])).await;
-    mesh.change(32, "RolloutState", "gitea");
+    mesh.change(32, "RolloutState", "gitea", Some(Effect::Rerouted));
     mesh
 }
 
 impl Replay {
-    fn change(&mut self, revision: i64, kind: &str, name: &str) {
+    fn change(&mut self, revision: i64, kind: &str, name: &str, effect: Option<Effect>) {
         let resource = Some(Resource { kind: kind.into(), name: name.into(), ..Resource::default() });
         let changes = vec![Change { resource, ..Change::default() }];
-        self.changes.insert(0, HistoryEntry { revision, time: micros(self.now), changes, ..HistoryEntry::default() });
+        let entry = HistoryEntry { revision, time: micros(self.now), changes, ..HistoryEntry::default() };
+        self.changes.insert(0, (entry, effect));
     }
 
     fn set_running(&mut self, names: &[&str]) {
@@ -45,13 +46,6 @@ impl Replay {
             let proxies = if names.contains(&service.name.as_str()) { self.proxies } else { &[] };
             *service = super::service(&service.name, proxies);
         }
-    }
-
-    /// The name and the summary of the one problem.
-    #[track_caller]
-    fn only_problem(&self) -> (&str, &str) {
-        assert_eq!(self.problems.active.len(), 1, "{:#?}", self.problems.active);
-        (self.problems.active[0].kind.name, self.problems.active[0].summary.as_str())
     }
 
     #[track_caller]
@@ -104,7 +98,7 @@ async fn an_untrusted_identity_provider_is_the_cause_itself() {
 #[tokio::test]
 async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
     let mut mesh = gitea().await;
-    mesh.change(33, "AuthorizationPolicy", "gitea");
+    mesh.change(33, "AuthorizationPolicy", "gitea", Some(Effect::Denied));
     mesh.play(&step(&["outbound mtls edge gitea-1 gitea.svc denied=10", QUERIES]), 30).await;
     mesh.assert_cause("gitea denies calls", Some(33));
 }
@@ -112,7 +106,7 @@ async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
 #[tokio::test]
 async fn a_denied_database_comes_before_the_application_that_fails_with_it() {
     let mut mesh = gitea().await;
-    mesh.change(33, "AuthorizationPolicy", "postgres");
+    mesh.change(33, "AuthorizationPolicy", "postgres", Some(Effect::Denied));
     mesh.play(&step(&[ERRORS, DENIED_QUERIES]), 10).await;
     mesh.assert_cause("postgres denies calls", Some(33));
     mesh.set_running(&["minio", "postgres"]);
@@ -125,9 +119,9 @@ async fn a_denied_database_comes_before_the_application_that_fails_with_it() {
 async fn neither_a_policy_nor_its_rollback_explains_a_stopped_database() {
     for healthy_seconds in [10, 120] {
         let mut mesh = gitea().await;
-        mesh.change(33, "AuthorizationPolicy", "postgres");
+        mesh.change(33, "AuthorizationPolicy", "postgres", Some(Effect::Denied));
         mesh.play(&step(&[ERRORS, DENIED_QUERIES]), 30).await;
-        mesh.change(34, "AuthorizationPolicy", "postgres");
+        mesh.change(34, "AuthorizationPolicy", "postgres", None);
         mesh.play(&step(&[SERVED, QUERIES]), healthy_seconds).await;
         let stopped = mesh.now;
         mesh.set_running(&["minio"]);
