@@ -33,6 +33,10 @@ const ROLLOUT: &str = "{apiVersion: meshstore.io/v1, kind: Rollout, metadata: {n
     canary: v2, steps: [{weight: 50, duration: 5s}], analysis: {minRequests: 10, maxLatencyIncrease: 1000}}}";
 const LOCKDOWN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: lockdown},
     spec: {selector: {matchLabels: {app: postgres}}, action: DENY, rules: [{}]}}";
+/// The login without the CA of its provider.
+const UNTRUSTED: &str = "{apiVersion: meshstore.io/v1, kind: RouteSettings, metadata: {name: login}, spec: {
+    targetRefs: [{kind: VirtualService, name: gitea, sectionName: pages}],
+    oidc: {issuer: 'https://10.0.0.9:9443', clientId: gitea, secretName: login}}}";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ordinary_use_is_no_problem_and_each_fault_is_named() {
@@ -49,15 +53,19 @@ async fn ordinary_use_is_no_problem_and_each_fault_is_named() {
     site.has_only_mutual_tls().await;
     assert!(site.testbed.log("users").contains("limited"));
 
-    let revision = format!("revision {}", site.apply(LOCKDOWN).await);
-    let names_the_policy = |problem: &Value| text(problem).contains("denie") && text(problem).contains(&revision);
-    site.first_problem_of_postgres(names_the_policy).await;
+    let revision = site.apply(UNTRUSTED).await;
+    site.first_problem(&["RouteSettings default/login is", "certificate", &format!("revision {revision}.")]).await;
+    site.mesh(&format!("rollback --to {} --only routesettings/login", revision - 1)).await;
+    site.serves(2).await;
+
+    let revision = site.apply(LOCKDOWN).await;
+    site.first_problem(&["postgres denies calls", &format!("revision {revision}.")]).await;
     site.mesh("delete authorizationpolicy lockdown").await;
     site.serves(2).await;
 
     site.testbed.terminate("postgres-1");
-    let outage = site.first_problem_of_postgres(|problem| problem["name"] == "MeshServiceWithoutEndpoints").await;
-    assert!(!text(&outage).contains("revision"), "{outage:#}");
+    let outage = site.first_problem(&["postgres is down"]).await;
+    assert!(!outage.contains("revision"), "{outage}");
 
     // Without Gitea, the restarted server sees no further call to MinIO.
     site.testbed.kill("gitea-2");
@@ -75,11 +83,6 @@ async fn ordinary_use_is_no_problem_and_each_fault_is_named() {
 async fn record() {
     let Some(site) = Site::open().await else { return };
     site.testbed.record_traffic(SERVER, "gitea").await;
-}
-
-/// What a problem tells its reader.
-fn text(problem: &Value) -> String {
-    format!("{} {}", problem["summary"], problem["description"])
 }
 
 /// Gitea with all that it needs, and its users.
@@ -238,13 +241,13 @@ impl Site {
         assert_eq!(self.json("status").await["plaintextCalls"], json!([]));
     }
 
-    /// Waits until the first problem is one of Postgres, and as expected. Returns it.
-    async fn first_problem_of_postgres(&self, is_expected: impl Fn(&Value) -> bool) -> Value {
+    /// Waits until the summary of the first problem has all these texts. Returns it.
+    async fn first_problem(&self, texts: &[&str]) -> String {
         until(async || {
             let problems = self.problems().await;
-            let first =
-                problems.first().filter(|first| first["subject"]["service"] == "postgres" && is_expected(first));
-            first.cloned().ok_or_else(|| format!("{problems:#?}"))
+            let summary = problems.first().and_then(|first| first["summary"].as_str());
+            let expected = summary.filter(|summary| texts.iter().all(|text| summary.contains(text)));
+            expected.map(str::to_owned).ok_or_else(|| format!("no first problem with {texts:?}: {problems:#?}"))
         })
         .await
     }

@@ -44,9 +44,18 @@ SHOP = [
 ]
 ON_GITEA = "ip netns exec $(ip netns identify | sed 's/0$/2/')"
 FIREWALL = "type filter hook input priority 0; ip saddr 10.0.0.4 drop;"
+UNTRUSTED = """{apiVersion: meshstore.io/v1, kind: RouteSettings, metadata: {name: login}, spec: {
+  targetRefs: [{kind: VirtualService, name: gitea, sectionName: pages}],
+  oidc: {issuer: "https://10.0.0.9:9443", clientId: gitea, secretName: login}}}"""
 # Gitea needs some time to pass its health check again. The last incident is not repaired.
 GITEA = [
     ("gitea_healthy", 4, "", ""),
+    (
+        "gitea_untrusted_provider",
+        2,
+        f"meshstore mesh get routesettings login -o yaml > login.yaml; echo '{UNTRUSTED}' | meshstore mesh apply -f -",
+        "meshstore mesh apply -f login.yaml --wait; sleep 10",
+    ),
     (
         "gitea_wrong_policy",
         4,
