@@ -1,4 +1,4 @@
-//! The types of xDS resources. To add one, add a variant, its row in the table, and its resources in
+//! The types of xDS resources. To add one, add a variant, its place in `ResourceType::ALL`, and its resources in
 //! `CompiledMesh::for_proxy`.
 
 /// A type of xDS resources.
@@ -29,77 +29,24 @@ pub enum Stage {
     Referring,
 }
 
-struct TypeInfo {
-    resource_type: ResourceType,
-    /// As Istio's metrics name the type.
-    short_name: &'static str,
-    type_url: &'static str,
-    stage: Stage,
-    /// Whether a client that names no resources subscribes to all. If so, a state-of-the-world response removes every
-    /// resource that it does not contain.
-    is_wildcard: bool,
-}
-
-/// All types. New resources are sent in this order, and old ones removed in the reverse order.
-const TYPES: &[TypeInfo] = &[
-    TypeInfo {
-        resource_type: ResourceType::Cluster,
-        short_name: "cds",
-        type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster",
-        stage: Stage::Referenced,
-        is_wildcard: true,
-    },
-    TypeInfo {
-        resource_type: ResourceType::Endpoints,
-        short_name: "eds",
-        type_url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
-        stage: Stage::Referenced,
-        is_wildcard: false,
-    },
-    TypeInfo {
-        resource_type: ResourceType::Secret,
-        short_name: "sds",
-        type_url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
-        stage: Stage::Referenced,
-        is_wildcard: false,
-    },
-    TypeInfo {
-        resource_type: ResourceType::ExtensionConfig,
-        short_name: "ecds",
-        type_url: "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig",
-        stage: Stage::Referenced,
-        is_wildcard: false,
-    },
-    TypeInfo {
-        resource_type: ResourceType::Listener,
-        short_name: "lds",
-        type_url: "type.googleapis.com/envoy.config.listener.v3.Listener",
-        stage: Stage::Referring,
-        is_wildcard: true,
-    },
-    TypeInfo {
-        resource_type: ResourceType::Route,
-        short_name: "rds",
-        type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
-        stage: Stage::Referring,
-        is_wildcard: false,
-    },
-    TypeInfo {
-        resource_type: ResourceType::VirtualHost,
-        short_name: "vhds",
-        type_url: "type.googleapis.com/envoy.config.route.v3.VirtualHost",
-        stage: Stage::Referring,
-        is_wildcard: true,
-    },
-];
-
 impl ResourceType {
+    /// All types. New resources are sent in this order, and old ones removed in the reverse order.
+    const ALL: [Self; 7] = [
+        Self::Cluster,
+        Self::Endpoints,
+        Self::Secret,
+        Self::ExtensionConfig,
+        Self::Listener,
+        Self::Route,
+        Self::VirtualHost,
+    ];
+
     /// The number of types.
-    pub const COUNT: usize = TYPES.len();
+    pub const COUNT: usize = Self::ALL.len();
 
     /// All types, in the order in which they are sent.
     pub fn all() -> impl DoubleEndedIterator<Item = Self> {
-        TYPES.iter().map(|row| row.resource_type)
+        Self::ALL.into_iter()
     }
 
     /// The types of a stage, in the order in which they are sent.
@@ -109,30 +56,49 @@ impl ResourceType {
 
     /// The resource type with this type URL. `None` for a type that the control plane does not serve.
     pub fn of_url(type_url: &str) -> Option<Self> {
-        TYPES.iter().find(|row| row.type_url == type_url).map(|row| row.resource_type)
+        Self::all().find(|resource_type| resource_type.type_url() == type_url)
     }
 
     /// Its type URL in xDS.
     pub fn type_url(self) -> &'static str {
-        self.row().type_url
+        match self {
+            Self::Cluster => "type.googleapis.com/envoy.config.cluster.v3.Cluster",
+            Self::Endpoints => "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
+            Self::Secret => "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
+            Self::ExtensionConfig => "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig",
+            Self::Listener => "type.googleapis.com/envoy.config.listener.v3.Listener",
+            Self::Route => "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+            Self::VirtualHost => "type.googleapis.com/envoy.config.route.v3.VirtualHost",
+        }
     }
 
     /// Its name in metrics, as in Istio.
     pub fn short_name(self) -> &'static str {
-        self.row().short_name
+        match self {
+            Self::Cluster => "cds",
+            Self::Endpoints => "eds",
+            Self::Secret => "sds",
+            Self::ExtensionConfig => "ecds",
+            Self::Listener => "lds",
+            Self::Route => "rds",
+            Self::VirtualHost => "vhds",
+        }
     }
 
     /// Its stage in the make-before-break order of a push.
     pub fn stage(self) -> Stage {
-        self.row().stage
+        match self {
+            Self::Cluster | Self::Endpoints | Self::Secret | Self::ExtensionConfig => Stage::Referenced,
+            Self::Listener | Self::Route | Self::VirtualHost => Stage::Referring,
+        }
     }
 
-    /// Whether a client that names no resources gets all of them.
+    /// Whether a client that names no resources subscribes to all. If so, a state-of-the-world response removes every
+    /// resource that it does not contain.
     pub fn is_wildcard(self) -> bool {
-        self.row().is_wildcard
-    }
-
-    fn row(self) -> &'static TypeInfo {
-        TYPES.iter().find(|row| row.resource_type == self).expect("the table has a row for every type")
+        match self {
+            Self::Cluster | Self::Listener | Self::VirtualHost => true,
+            Self::Endpoints | Self::Secret | Self::ExtensionConfig | Self::Route => false,
+        }
     }
 }
