@@ -51,17 +51,10 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
-        name: service_host_name(id, &stored.domain),
-        ports: ports.chain(web).collect(),
         source: if is_alias { EndpointSource::Inline } else { EndpointSource::Selector(service.selector.clone()) },
         resolution: if is_alias { Resolution::Dns } else { Resolution::Static },
-        subject_alt_names: Vec::new(),
         export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
-        workloads: Vec::new(),
-        listed: Vec::new(),
-        merged: Vec::new(),
-        is_by_tenant: false,
-        stored: stored.clone(),
+        ..Host::new(service_host_name(id, &stored.domain), stored, ports.chain(web).collect())
     }
 }
 
@@ -93,17 +86,11 @@ pub(super) fn external_name_ports(snapshot: &Snapshot, alias: &Host) -> Vec<Port
 fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) -> Host {
     let selector = entry.workload_selector.as_ref().map(|selector| &selector.labels);
     Host {
-        name: name.to_owned(),
-        ports: entry_ports(entry).collect(),
         source: selector.map_or(EndpointSource::Inline, |labels| EndpointSource::Selector(labels.clone())),
         resolution: entry.resolution_of(name),
         subject_alt_names: entry.subject_alt_names.clone(),
         export_to: namespace_local_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
-        workloads: Vec::new(),
-        listed: Vec::new(),
-        merged: Vec::new(),
-        is_by_tenant: false,
-        stored: stored.clone(),
+        ..Host::new(name.to_owned(), stored, entry_ports(entry).collect())
     }
 }
 
@@ -122,6 +109,23 @@ fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
 }
 
 impl Host {
+    /// A host with static, inline endpoints that is exported to all namespaces.
+    fn new(name: String, stored: &Arc<StoredResource>, ports: Vec<Port>) -> Self {
+        Self {
+            name,
+            stored: stored.clone(),
+            ports,
+            source: EndpointSource::Inline,
+            resolution: Resolution::Static,
+            subject_alt_names: Vec::new(),
+            export_to: Vec::new(),
+            workloads: Vec::new(),
+            listed: Vec::new(),
+            merged: Vec::new(),
+            is_by_tenant: false,
+        }
+    }
+
     /// A UDP port of its Service. [`Self::ports`] has only the TCP ports.
     pub(crate) fn udp_port(&self, number: u32) -> Option<Port> {
         let ports = &self.stored.spec::<Service>()?.ports;
@@ -190,19 +194,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<StoredResource>)
         let protocol = Protocol::parse(&port.protocol).unwrap_or(Protocol::Unknown);
         Some(Port { number, name: port.name.clone(), protocol, target: ResolvedTargetPort::Number(number) })
     };
-    let host = |name| Host {
-        name,
-        stored: stored.clone(),
-        ports: import.ports.iter().filter_map(port).collect(),
-        source: EndpointSource::Inline,
-        resolution: Resolution::Static,
-        subject_alt_names: Vec::new(),
-        export_to: Vec::new(),
-        workloads: Vec::new(),
-        listed: Vec::new(),
-        merged: Vec::new(),
-        is_by_tenant: false,
-    };
+    let host = |name| Host::new(name, stored, import.ports.iter().filter_map(port).collect());
     ServiceImport::host_name(stored.id()).map(host).into_iter().collect()
 }
 
