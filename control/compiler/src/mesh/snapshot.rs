@@ -46,6 +46,7 @@ pub(crate) type ChangedResource = Difference<Id, Arc<StoredResource>>;
 pub struct Snapshot {
     /// The revision of the store.
     pub revision: Revision,
+    /// Has an entry for every kind.
     kinds: BTreeMap<Kind, Arc<ResourcesOfKind>>,
     pub(super) attachments: Attachments,
     /// The fetched JWKS of each issuer, by the URL that policies name.
@@ -126,7 +127,7 @@ impl Snapshot {
 
     /// The names of the stored resources of one kind, also of those that cannot be decoded.
     pub fn stored_ids(&self, kind: Kind) -> impl Iterator<Item = Id> {
-        let readable = self.kinds.get(&kind).into_iter().flat_map(|of_kind| of_kind.values());
+        let readable = self.kinds[&kind].values();
         let unreadable = self.unreadable.keys().filter_map(Key::id).filter(move |id| id.kind == kind);
         readable.map(|stored| stored.id().clone()).chain(unreadable)
     }
@@ -213,7 +214,7 @@ impl Snapshot {
 
     /// As [`Self::get`], but records no read. The caller must depend on the resource in another way.
     pub(crate) fn peek(&self, id: &Id) -> Option<&Arc<StoredResource>> {
-        self.kinds.get(&id.kind)?.get(id)
+        self.kinds[&id.kind].get(id)
     }
 
     pub(crate) fn secret(&self, namespace: &str, name: &str) -> Option<&Secret> {
@@ -225,12 +226,10 @@ impl Snapshot {
     /// the hosts of its name.
     pub(crate) fn exports_of(&self, id: &Id, host: &str) -> (Option<&ServiceExport>, Vec<(&str, &ServiceImport)>) {
         record_read(|| Read::Host(host.to_owned()));
-        let exports = self.kinds.get(&Kind::ServiceExport);
-        let export =
-            exports.and_then(|all| all.get(&Id { kind: Kind::ServiceExport, ..id.clone() })?.spec::<ServiceExport>());
+        let export = self.peek(&Id { kind: Kind::ServiceExport, ..id.clone() });
+        let export = export.and_then(|stored| stored.spec::<ServiceExport>());
         let first = ServiceImport::id(&id.namespace, &id.name, "");
-        let from_first = self.kinds.get(&Kind::ServiceImport).into_iter().flat_map(|all| all.from(&first));
-        let imports = from_first.map_while(|(import, stored)| {
+        let imports = self.kinds[&Kind::ServiceImport].from(&first).map_while(|(import, stored)| {
             import.name.strip_prefix(&first.name).filter(|_| import.namespace == id.namespace).zip(stored.spec())
         });
         (export, imports.filter(|(peer, _)| export.is_none_or(|export| export.is_for(peer))).collect())
@@ -276,8 +275,7 @@ impl Snapshot {
     /// All resources of one kind, ordered by namespace and name.
     pub fn all<T: Typed + 'static>(&self) -> impl Iterator<Item = (&Arc<StoredResource>, &T)> {
         record_read(|| Read::Kind(T::KIND));
-        let of_kind = self.kinds.get(&T::KIND).into_iter().flat_map(|of_kind| of_kind.values());
-        of_kind.filter_map(|stored| Some((stored, stored.spec()?)))
+        self.kinds[&T::KIND].values().filter_map(|stored| Some((stored, stored.spec()?)))
     }
 
     /// All resources of one kind, the oldest first.
@@ -291,8 +289,7 @@ impl Snapshot {
     pub fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<StoredResource>> {
         record_read(|| Read::KindIn(T::KIND, namespace.to_owned()));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
-        let of_kind = self.kinds.get(&T::KIND);
-        let from_first = of_kind.into_iter().flat_map(move |of_kind| of_kind.from(&first));
+        let from_first = self.kinds[&T::KIND].from(&first);
         from_first.map(|(_, stored)| stored).take_while(move |stored| stored.id().namespace == namespace)
     }
 
@@ -308,12 +305,9 @@ impl Snapshot {
 
     /// The resources that differ from `before`.
     pub(super) fn differences(&self, before: &Self) -> Vec<ChangedResource> {
-        let none = ResourcesOfKind::default();
         let changed = self.kinds.iter().flat_map(|(kind, of_kind)| {
-            let earlier = before.kinds.get(kind);
-            let is_same = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, of_kind));
-            let earlier = earlier.map_or(&none, |earlier| &**earlier);
-            if is_same { Vec::new() } else { of_kind.differences(earlier, Arc::ptr_eq) }
+            let earlier = &before.kinds[kind];
+            if Arc::ptr_eq(earlier, of_kind) { Vec::new() } else { of_kind.differences(earlier, Arc::ptr_eq) }
         });
         changed.collect()
     }
@@ -325,9 +319,6 @@ impl Snapshot {
 
     /// Whether no resource of these kinds can differ from `other`. This is cheap: it compares pointers only.
     pub fn shares(&self, other: &Self, kinds: impl IntoIterator<Item = Kind>) -> bool {
-        kinds.into_iter().all(|kind| match (self.kinds.get(&kind), other.kinds.get(&kind)) {
-            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
-            _ => false,
-        })
+        kinds.into_iter().all(|kind| Arc::ptr_eq(&self.kinds[&kind], &other.kinds[&kind]))
     }
 }
