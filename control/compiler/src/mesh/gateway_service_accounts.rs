@@ -4,19 +4,20 @@
 //! - In Kubernetes, any user who may create a pod can run a gateway. Such a gateway is trusted only in its own
 //!   namespace, unless that is trusted.
 
-use std::collections::BTreeMap;
-
 use resources::{
     StoredResource,
     kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
 };
 use types::TrustDomain;
 
-use super::{Changes, Read, Snapshot, namespace_trust::has_untrusted_gateways, record_read, snapshot::ChangedResource};
+use super::{
+    Changes, OrderedMap, Read, Snapshot, namespace_trust::has_untrusted_gateways, record_read,
+    snapshot::ChangedResource,
+};
 
 /// The number of registered gateways, by namespace and service account.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GatewayServiceAccounts(BTreeMap<(String, String), usize>);
+pub(crate) struct GatewayServiceAccounts(OrderedMap<(String, String), usize>);
 
 impl GatewayServiceAccounts {
     /// Applies a change of the configuration. It records a change in `history` only if a service account gets its first
@@ -24,18 +25,12 @@ impl GatewayServiceAccounts {
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         let mut has_changed = false;
         for service_account in changed.iter().filter_map(|change| service_account(change.after.as_ref()?)) {
-            let count = self.0.entry(service_account).or_default();
-            has_changed |= *count == 0;
-            *count += 1;
+            has_changed |= self.0.count(service_account, 1);
         }
         for service_account in changed.iter().filter_map(|change| service_account(change.before.as_ref()?)) {
-            if let Some(count) = self.0.get_mut(&service_account) {
-                *count -= 1;
-                has_changed |= *count == 0;
-            }
+            has_changed |= self.0.count(service_account, -1);
         }
         if has_changed {
-            self.0.retain(|_, count| *count > 0);
             history.change(Read::GatewayServiceAccounts);
         }
     }
