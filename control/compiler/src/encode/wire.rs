@@ -10,8 +10,11 @@ use proto::{
     envoy::{
         config::{
             core::v3::{
-                Address, AggregatedConfigSource, ApiVersion, ConfigSource, DataSource, Metadata, SocketAddress,
-                TransportSocket, address, config_source, data_source, socket_address, transport_socket,
+                Address, AggregatedConfigSource, ApiVersion, ConfigSource, DataSource, GrpcService, HeaderValue,
+                HeaderValueOption, Metadata, SocketAddress, TransportSocket, address, config_source, data_source,
+                grpc_service::{EnvoyGrpc, TargetSpecifier},
+                header_value_option::HeaderAppendAction,
+                socket_address, transport_socket,
             },
             listener::v3::{ListenerFilter, listener_filter},
             route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
@@ -63,6 +66,20 @@ pub(crate) fn socket(host: impl Into<String>, port: u16) -> Address {
 /// A socket address.
 pub fn ip_socket(ip: IpAddr, port: u16) -> Address {
     socket(ip.to_string(), port)
+}
+
+/// The gRPC service at a cluster. An empty `authority` means the name of the cluster.
+pub(crate) fn envoy_grpc(cluster: &str, authority: &str) -> GrpcService {
+    let target = EnvoyGrpc { cluster_name: cluster.to_owned(), authority: authority.to_owned(), ..Default::default() };
+    GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)), ..Default::default() }
+}
+
+pub(crate) fn header_value(name: &str, value: &str) -> HeaderValue {
+    HeaderValue { key: name.to_owned(), value: value.to_owned(), ..Default::default() }
+}
+
+pub(crate) fn header_option(name: &str, value: &str, action: HeaderAppendAction) -> HeaderValueOption {
+    HeaderValueOption { header: Some(header_value(name, value)), append_action: action.into(), ..Default::default() }
 }
 
 /// A transport socket with its configuration.

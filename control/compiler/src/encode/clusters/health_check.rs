@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::envoy::{
     config::core::v3::{
-        HeaderValue, HeaderValueOption, HealthCheck as WireCheck,
+        HealthCheck as WireCheck,
         header_value_option::HeaderAppendAction,
         health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
     },
@@ -14,7 +14,7 @@ use resources::{
     kinds::health_check::{HealthCheck, HttpCheck, INTERVAL, TIMEOUT, TcpCheck},
 };
 
-use crate::encode::wire::{boolean, duration, number};
+use crate::encode::wire::{boolean, duration, header_option, number};
 
 /// Encodes a health check for a cluster of `host` whose endpoints speak `protocol`.
 pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) -> WireCheck {
@@ -46,11 +46,9 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
 }
 
 pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> HttpHealthCheck {
-    let header = |(name, value): (&String, &String)| HeaderValueOption {
-        // A single `%` would begin a command operator.
-        header: Some(HeaderValue { key: name.clone(), value: value.replace('%', "%%"), ..Default::default() }),
-        append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
-        ..Default::default()
+    // A single `%` would begin a command operator.
+    let header = |(name, value): (&String, &String)| {
+        header_option(name, &value.replace('%', "%%"), HeaderAppendAction::OverwriteIfExistsOrAdd)
     };
     let only = |status: &u32| Int64Range { start: i64::from(*status), end: i64::from(*status) + 1 };
     let default_statuses = check.expected_statuses.is_empty().then_some(Int64Range { start: 200, end: 300 });

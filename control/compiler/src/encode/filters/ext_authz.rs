@@ -4,11 +4,7 @@ use model::{AuthBody, AuthProtocol, ExternalAuth, Feature, HttpAuth};
 use proto::{
     authz::CachingExtAuthz,
     envoy::{
-        config::core::v3::{
-            ApiVersion, GrpcService, HeaderValue, HttpUri,
-            grpc_service::{EnvoyGrpc, TargetSpecifier},
-            http_uri::HttpUpstreamType,
-        },
+        config::core::v3::{ApiVersion, GrpcService, HttpUri, http_uri::HttpUpstreamType},
         extensions::filters::{
             http::ext_authz::v3::{
                 AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
@@ -31,7 +27,7 @@ use types::names::EXT_AUTHZ_PREFIX;
 use super::{FilterPlace, Level, NamedFilter};
 use crate::encode::{
     names::cluster_of,
-    wire::{any, duration, prefix_matcher},
+    wire::{any, duration, envoy_grpc, header_value, prefix_matcher},
 };
 
 pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
@@ -111,21 +107,11 @@ fn network_filter(auth: &ExternalAuth) -> Option<NetworkExtAuthz> {
 }
 
 fn grpc_service(ExternalAuth { service, timeout, .. }: &ExternalAuth) -> GrpcService {
-    let target =
-        EnvoyGrpc { cluster_name: cluster_of(service), authority: service.host.clone(), ..EnvoyGrpc::default() };
-    GrpcService {
-        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
-        timeout: Some(duration(*timeout)),
-        ..GrpcService::default()
-    }
+    GrpcService { timeout: Some(duration(*timeout)), ..envoy_grpc(&cluster_of(service), &service.host) }
 }
 
 fn http_service(ExternalAuth { service, timeout, .. }: &ExternalAuth, http: &HttpAuth) -> HttpService {
-    let added = http.added_headers.iter().map(|(name, value)| HeaderValue {
-        key: name.clone(),
-        value: value.clone(),
-        ..HeaderValue::default()
-    });
+    let added = http.added_headers.iter().map(|(name, value)| header_value(name, value));
     let request = AuthorizationRequest { headers_to_add: added.collect(), ..AuthorizationRequest::default() };
     let response = AuthorizationResponse {
         allowed_upstream_headers: http.headers_to_backend.as_deref().and_then(headers),

@@ -7,14 +7,14 @@ use proto::envoy::{
             HeaderMutation as Operation,
             header_mutation::{Action, RemoveOnMatch},
         },
-        core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
+        core::v3::header_value_option::HeaderAppendAction,
     },
     extensions::filters::http::header_mutation::v3::{HeaderMutation, Mutations},
 };
 use types::names::fold_header_name;
 
 use super::NamedFilter;
-use crate::encode::wire::safe_regex_matcher;
+use crate::encode::wire::{header_option, safe_regex_matcher};
 
 /// The command operator that reads a header of the request.
 const REQUEST_OPERATOR: &str = "REQ";
@@ -43,10 +43,7 @@ pub(super) fn header_mutation(name: &str, mutations: Mutations) -> Option<NamedF
 /// `operator`: the command operator that reads a header of the same message.
 fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
     use HeaderAppendAction::{AddIfAbsent, AppendIfExistsOrAdd, OverwriteIfExistsOrAdd};
-    let append = |name: &str, value: &str, action: HeaderAppendAction| {
-        let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..Default::default() });
-        Action::Append(HeaderValueOption { header, append_action: action.into(), ..Default::default() })
-    };
+    let append = |name: &str, value: &str, action| Action::Append(header_option(name, value, action));
     // Another spelling stays if the value reads it, or if an earlier operation has written it.
     let remove = |name: &str, value: &str, written: &[&str]| {
         let is_needed = headers_read(value, operator).any(|read| is_other_spelling(name, read))

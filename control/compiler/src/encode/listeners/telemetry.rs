@@ -12,10 +12,8 @@ use proto::{
                 extension_filter,
             },
             core::v3::{
-                ApiVersion, CelExpressionConfig, DataSource, GrpcService, HeaderValue, JsonFormatOptions,
-                SubstitutionFormatString, data_source,
-                grpc_service::{EnvoyGrpc, TargetSpecifier},
-                substitution_format_string::Format,
+                ApiVersion, CelExpressionConfig, DataSource, GrpcService, JsonFormatOptions, SubstitutionFormatString,
+                data_source, substitution_format_string::Format,
             },
             trace::v3::{OpenTelemetryConfig, tracing},
         },
@@ -43,7 +41,7 @@ use proto::{
 use resources::kinds::telemetry_backend::DASHBOARD;
 
 use super::ListenerEncoder;
-use crate::encode::wire::{any, boolean, fields, list, string_value, structure};
+use crate::encode::wire::{any, boolean, envoy_grpc, fields, header_value, list, string_value, structure};
 
 /// The control plane's cluster in the bootstrap of an Envoy.
 const CONTROL_PLANE_CLUSTER: &str = "mesh";
@@ -65,8 +63,7 @@ impl ListenerEncoder<'_> {
 
     pub(super) fn tracing(&self) -> Option<Tracing> {
         let settings = self.settings.tracing?;
-        let backends =
-            HeaderValue { key: BACKENDS.to_owned(), value: settings.backends.join(","), ..HeaderValue::default() };
+        let backends = header_value(BACKENDS, &settings.backends.join(","));
         let config = OpenTelemetryConfig {
             grpc_service: Some(GrpcService { initial_metadata: vec![backends], ..control_plane_service() }),
             service_name: settings.service_name.clone(),
@@ -154,8 +151,7 @@ impl ListenerEncoder<'_> {
 }
 
 fn control_plane_service() -> GrpcService {
-    let cluster = EnvoyGrpc { cluster_name: CONTROL_PLANE_CLUSTER.to_owned(), ..EnvoyGrpc::default() };
-    GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(cluster)), ..GrpcService::default() }
+    envoy_grpc(CONTROL_PLANE_CLUSTER, "")
 }
 
 fn span_tag(tag: SpanTag) -> custom_tag::Type {

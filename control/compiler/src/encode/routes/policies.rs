@@ -10,9 +10,7 @@ use model::{
 use proto::{
     envoy::{
         config::{
-            core::v3::{
-                HeaderValue, HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
-            },
+            core::v3::{HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
             route::v3::FilterConfig,
         },
         extensions::filters::{
@@ -32,7 +30,7 @@ use xds::SessionPersistence;
 use super::own_filters;
 use crate::encode::{
     filters::{CORS, FAULT, names_of_checks},
-    wire::{any, boolean, duration, string_match},
+    wire::{any, boolean, duration, header_option, string_match},
 };
 
 /// A list of policies. The borrowed fields are for the action, which encodes them only if it forwards.
@@ -186,8 +184,7 @@ impl HeaderMutations {
     }
 
     fn push(&mut self, name: &str, value: &str, action: HeaderAppendAction) {
-        let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..HeaderValue::default() });
-        self.add.push(HeaderValueOption { header, append_action: action.into(), ..HeaderValueOption::default() });
+        self.add.push(header_option(name, value, action));
     }
 }
 
