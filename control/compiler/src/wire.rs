@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::mesh::{self, change::Action};
-use resources::{Code, Diagnostic, FieldChange, Key, SourceText};
+use resources::{Code, Diagnostic, Key, SourceText};
 use serde_json::Value;
 
 /// Maximum number of kinds and fields that a summary names.
@@ -75,9 +75,8 @@ pub fn resource_diff(key: &Key, before: Option<&Value>, after: Option<&Value>) -
         (_, None) => Action::Deleted,
         _ => Action::Updated,
     };
-    let field = |FieldChange { field, before, after }| mesh::FieldChange { field, before, after };
     mesh::ResourceDiff {
         change: Some(mesh::Change { action: action.into(), resource: Some(resource_name(key, 0, 0)) }),
-        fields: resources::diff(before, after).into_iter().map(field).collect(),
+        fields: resources::diff(before, after),
     }
 }

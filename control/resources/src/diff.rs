@@ -2,21 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use proto::mesh::FieldChange;
 use serde_json::Value;
 
 /// The fields that name a resource. They are the same in all its versions.
 const IDENTITY: [&str; 4] = ["apiVersion", "kind", "metadata.name", "metadata.namespace"];
-
-/// A field whose value differs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FieldChange {
-    /// Its path, such as `spec.http[name=canary].route[0].weight`.
-    pub field: String,
-    /// The old value as compact JSON; empty if the field was absent.
-    pub before: String,
-    /// The new value, in the same form.
-    pub after: String,
-}
 
 /// The fields in which two documents differ. `None` is a resource that does not exist. Pass redacted documents: the
 /// result quotes them.

@@ -20,7 +20,7 @@ mod schema;
 #[cfg(test)]
 mod testing;
 
-pub use diff::{FieldChange, diff};
+pub use diff::diff;
 pub use document::{
     Code, Diagnostic, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},
