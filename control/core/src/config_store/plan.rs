@@ -346,15 +346,8 @@ impl Plan {
 /// Orders writes: policies, then services, then the routes that use them. Deletions follow in the reverse order.
 fn stage(write: &Write) -> u8 {
     let stage = match write.key.id().map(|id| id.kind) {
-        Some(
-            Kind::VirtualService
-            | Kind::Ingress
-            | Kind::HttpRoute
-            | Kind::GrpcRoute
-            | Kind::TlsRoute
-            | Kind::TcpRoute
-            | Kind::UdpRoute,
-        ) => 2,
+        Some(Kind::VirtualService | Kind::Ingress) => 2,
+        Some(kind) if kind.is_gateway_api_route() => 2,
         kind => u8::from(kind.is_some_and(Kind::has_references)),
     };
     if write.value.is_some() { stage } else { u8::MAX - stage }

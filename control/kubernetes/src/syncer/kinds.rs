@@ -193,13 +193,8 @@ pub(super) fn stage(kind: Kind, is_deletion: bool) -> u8 {
     let stage = match kind {
         Kind::WorkloadEntry | Kind::EndpointSlice => 1,
         Kind::Service | Kind::ServiceEntry | Kind::ServiceExport => 2,
-        Kind::VirtualService
-        | Kind::Ingress
-        | Kind::HttpRoute
-        | Kind::GrpcRoute
-        | Kind::TlsRoute
-        | Kind::TcpRoute
-        | Kind::UdpRoute => 3,
+        Kind::VirtualService | Kind::Ingress => 3,
+        _ if kind.is_gateway_api_route() => 3,
         _ => 0,
     };
     if is_deletion { u8::MAX - stage } else { stage }

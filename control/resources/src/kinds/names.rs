@@ -80,6 +80,11 @@ impl Kind {
         self.names().kind
     }
 
+    /// Whether it is one of the routes of the Gateway API.
+    pub fn is_gateway_api_route(self) -> bool {
+        matches!(self, Self::HttpRoute | Self::GrpcRoute | Self::TlsRoute | Self::TcpRoute | Self::UdpRoute)
+    }
+
     /// The API group; empty for the core group.
     pub fn group(self) -> &'static str {
         self.names().group

@@ -103,7 +103,7 @@ impl Planner<'_> {
             Plan { events: if is_ours { Event::all_of(name, entry) } else { Vec::new() }, ..Plan::default() };
         plan.events.extend(self.unreadable_secrets(name, &custom_resource));
         // A route that is no longer ours loses our entries.
-        if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
+        if kind == Kind::ReferenceGrant || !(is_ours || kind.is_gateway_api_route()) {
             return plan;
         }
         let mut ours = if let Some(rejection) = entry.rejection() {
@@ -220,7 +220,9 @@ impl CustomResource<'_> {
             }
             Kind::ServiceExport => compiler::east_west_gateway::service(&self.compiled.snapshot).is_some(),
             Kind::ListenerSet => self.is_our_parent(&spec["parentRef"]),
-            kind if is_route(kind) => items(&spec["parentRefs"]).iter().any(|parent| self.is_our_parent(parent)),
+            kind if kind.is_gateway_api_route() => {
+                items(&spec["parentRefs"]).iter().any(|parent| self.is_our_parent(parent))
+            }
             _ => true,
         }
     }
@@ -260,7 +262,9 @@ impl CustomResource<'_> {
             json!({"conditions": conditions})
         };
         match self.id.kind {
-            kind if is_route(kind) => json!({"parents": entries("parentRefs", "parentRef", "UnsupportedValue")}),
+            kind if kind.is_gateway_api_route() => {
+                json!({"parents": entries("parentRefs", "parentRef", "UnsupportedValue")})
+            }
             Kind::BackendTlsPolicy => json!({"ancestors": entries("targetRefs", "ancestorRef", "Invalid")}),
             Kind::GatewayClass => json!({"conditions": [self.failed(ACCEPTED, "Unsupported", message)]}),
             Kind::ClusterPeer => invalid(&[ACCEPTED, "Ready"]),
@@ -384,10 +388,6 @@ fn ingress_status(addresses: &[Value]) -> Value {
         json!({field: address["value"]})
     };
     json!({"loadBalancer": {"ingress": addresses.iter().map(entry).collect::<Vec<_>>()}})
-}
-
-fn is_route(kind: Kind) -> bool {
-    matches!(kind, Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute)
 }
 
 fn is_true(status: &Value, kind: &str) -> bool {
