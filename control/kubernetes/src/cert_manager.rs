@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::{
     api_call::{WriteError, call},
-    json::text,
+    json::{items, text},
 };
 
 const GROUP: &str = "cert-manager.io";
@@ -93,7 +93,7 @@ pub async fn sign(
     }
     let pem = |field: &str| serde_json::from_value::<ByteString>(status[field].clone()).unwrap_or_default().0;
     if pem("certificate").is_empty() {
-        let message = conditions(&status)
+        let message = items(&status["conditions"])
             .last()
             .map_or("it has no status. Does cert-manager run?", |last| text(&last["message"]));
         return Err(CertManagerError::NotIssued(format!("{namespace}/{name}"), message.to_owned()));
@@ -102,12 +102,8 @@ pub async fn sign(
     Ok(ExternalCa { cert_chain: [pem("certificate"), pem("ca")].join(&b'\n').into(), ..ExternalCa::default() })
 }
 
-fn conditions(status: &Value) -> impl Iterator<Item = &Value> {
-    status["conditions"].as_array().into_iter().flatten()
-}
-
 fn is_finished(status: &Value) -> bool {
-    conditions(status).any(|condition| {
+    items(&status["conditions"]).iter().any(|condition| {
         let is_final = ["Ready", "Denied", "InvalidRequest"].contains(&text(&condition["type"]));
         is_final && (condition["status"] == "True" || condition["reason"] == "Failed")
     })

@@ -9,6 +9,7 @@ use resources::{
     kinds::{
         gateway_api::{GATEWAY_LABEL, GROUP, GatewayAddress},
         ingress::CLASS_LABEL,
+        locality::LOCALITY_LABELS,
         node_addresses::NodeAddresses,
         secret::is_used_key,
         service::{EXPORT_TO, KubeProxy, Topology, UDP_PORT_PREFIX},
@@ -32,10 +33,6 @@ use crate::{
     names::PROXYLESS_FLAG,
     node,
 };
-
-/// The labels of a node that have its region, zone and subzone. Source: Istio.
-const LOCALITY_LABELS: [&str; 3] =
-    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
 
 /// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for an `EndpointSlice` of the address type
 /// FQDN.

@@ -1,6 +1,6 @@
 //! Which kinds are synced, from where, and in which order.
 
-use kube::api::ApiResource;
+use kube::api::{ApiResource, GroupVersionKind};
 use resources::{
     Id, Kind,
     kinds::{MCS_GROUP, MCS_VERSIONS, UnsupportedKind, cluster_peer::PEERS_NAMESPACE},
@@ -71,13 +71,7 @@ impl Source {
 }
 
 pub(super) fn api_resource(group: &str, version: &str, kind: &str, plural: &str) -> ApiResource {
-    ApiResource {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        api_version: if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") },
-        kind: kind.to_owned(),
-        plural: plural.to_owned(),
-    }
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
 }
 
 /// From where Kubernetes may write a kind.
