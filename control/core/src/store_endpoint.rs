@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, ClientError, Code};
+use client::{Client, ClientError};
 use compiler::{CompiledMesh, store_service};
 use resources::{Author, Resource};
 use tasks::TaskGroup;
@@ -87,9 +87,7 @@ impl StoreEndpoint {
         let lease = self.client.lease_grant(TTL, None).await?.id;
         let change = Change::put(self.entry.clone()).with_lease(lease);
         let outcome = self.config_store.commit(vec![change], Author::Workload(String::new()), Mode::PER_OBJECT).await?;
-        if let Some(error) = outcome.errors.into_iter().next() {
-            return Err(ClientError::Rejected { code: Code::FailedPrecondition, text: error.message });
-        }
+        outcome.into_result()?;
         info!(%lease, "registered this member as an endpoint of the store's Service");
         Ok(())
     }
