@@ -43,20 +43,24 @@ pub(crate) struct ProxyKey {
 struct LastReport {
     /// The ID of the stream that carried the report.
     stream: u64,
-    certificate_not_after: i64,
-    problems: Vec<String>,
-    stopping: bool,
-    metrics_address: String,
-    unhealthy: Vec<UnhealthyEndpoint>,
-    handshakes: Option<Handshakes>,
-    host: String,
-    owner: String,
+    /// The fields that are known from the report. [`ProxyReports::observed_proxies`] adds the others.
+    proxy: ObservedProxy,
     is_of_pod: bool,
     first_received: Instant,
     received: Instant,
     /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after
     /// different times, so the time of that would not tell which of their records is the newest.
     disconnected: Option<Instant>,
+}
+
+impl LastReport {
+    fn observed(&self) -> ObservedProxy {
+        ObservedProxy {
+            disconnected_seconds: self.disconnected.map_or(0, |since| since.elapsed().as_secs().max(1)),
+            age_seconds: self.first_received.elapsed().as_secs(),
+            ..self.proxy.clone()
+        }
+    }
 }
 
 /// The last reports of the proxies that this member serves or has served.
@@ -98,7 +102,8 @@ impl ProxyReports {
         }
         // After a hot restart, the replaced process still reports the traffic of its connections. The state is that of
         // the current one.
-        let is_current = |last: &LastReport| last.stream != stream && !last.stopping && last.disconnected.is_none();
+        let is_current =
+            |last: &LastReport| last.stream != stream && !last.proxy.stopping && last.disconnected.is_none();
         if report.stopping && self.proxies.get(key).is_some_and(is_current) {
             return;
         }
@@ -109,8 +114,7 @@ impl ProxyReports {
             reason: truncate(&endpoint.reason),
         });
         let same_stream = self.proxies.get(key).filter(|last| last.stream == stream);
-        let reported = LastReport {
-            stream,
+        let proxy = ObservedProxy {
             certificate_not_after: report.certificate_not_after,
             problems: report.problems.iter().take(PROBLEMS_MAX).map(truncate).collect(),
             stopping: report.stopping,
@@ -119,6 +123,11 @@ impl ProxyReports {
             handshakes: report.handshakes.as_ref().map(|all| Handshakes { error: truncate(&all.error), ..*all }),
             host: host.to_owned(),
             owner: report.workload.as_ref().map(|workload| truncate(&workload.owner)).unwrap_or_default(),
+            ..ObservedProxy::default()
+        };
+        let reported = LastReport {
+            stream,
+            proxy,
             is_of_pod: false,
             first_received: same_stream.map_or_else(Instant::now, |last| last.first_received),
             received: Instant::now(),
@@ -149,7 +158,7 @@ impl ProxyReports {
                 &types::pod::entry_name(name, service_account.as_str()),
             );
             let entry = configuration.get(&id).and_then(|stored| stored.spec::<WorkloadEntry>());
-            reported.stopping |= entry.is_none_or(|entry| entry.address != address);
+            reported.proxy.stopping |= entry.is_none_or(|entry| entry.address != address);
         }
     }
 
@@ -209,26 +218,10 @@ impl ProxyReports {
             format!("requests that depend on {resource} fail, because only the built-in proxy enforces its settings")
         };
         let ignored = |resource: &String| format!("{resource} is ignored, because only the built-in proxy enforces it");
-        let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
-            problems: reported
-                .iter()
-                .flat_map(|reported| reported.problems.clone())
-                .chain(state.unenforced.iter().map(closed))
-                .chain(state.ignored.iter().map(ignored))
-                .collect(),
-            state: Some(state),
-            member: member.to_owned(),
-            certificate_not_after: reported.map_or(0, |reported| reported.certificate_not_after),
-            disconnected_seconds: reported
-                .and_then(|reported| reported.disconnected)
-                .map_or(0, |disconnected| disconnected.elapsed().as_secs().max(1)),
-            stopping: reported.is_some_and(|reported| reported.stopping),
-            metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
-            unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
-            handshakes: reported.and_then(|reported| reported.handshakes.clone()),
-            host: reported.map(|reported| reported.host.clone()).unwrap_or_default(),
-            owner: reported.map(|reported| reported.owner.clone()).unwrap_or_default(),
-            age_seconds: reported.map_or(0, |reported| reported.first_received.elapsed().as_secs()),
+        let observed = |state: ProxyState, reported: Option<&LastReport>| {
+            let mut proxy = reported.map(LastReport::observed).unwrap_or_default();
+            proxy.problems.extend(state.unenforced.iter().map(closed).chain(state.ignored.iter().map(ignored)));
+            ObservedProxy { state: Some(state), member: member.to_owned(), ..proxy }
         };
         // Of the processes of one proxy, the last to connect gets the report. A hot restart has replaced the others.
         let mut current = HashSet::new();
@@ -236,7 +229,7 @@ impl ProxyReports {
         for state in connected.into_iter().rev() {
             let key = (state.spiffe_id.clone(), state.id.clone());
             // A process that connects after its predecessor has stopped is not stopping.
-            let reported = reports.remove(&key).filter(|last| !(last.stopping && last.disconnected.is_some()));
+            let reported = reports.remove(&key).filter(|last| !(last.proxy.stopping && last.disconnected.is_some()));
             let mut proxy = observed(state, reported);
             proxy.stopping |= current.contains(&key);
             current.extend(reported.map(|_| key));
