@@ -9,19 +9,12 @@ const RESPONSES_MAX: usize = 64;
 /// Characters of Envoy's response flags.
 const FLAGS_LENGTH_MAX: usize = 32;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct ResponseLabels {
-    code: u32,
-    grpc: bool,
-    grpc_status: u32,
-    flags: String,
-}
-
 /// The counters since an edge was first reported.
 #[derive(Debug, Default)]
 pub(super) struct CumulativeCounters {
     pub(super) traffic: Traffic,
-    responses: HashMap<ResponseLabels, u64>,
+    /// The counts by labels. A key has neither a count nor an outcome.
+    responses: HashMap<Responses, u64>,
 }
 
 impl CumulativeCounters {
@@ -31,15 +24,16 @@ impl CumulativeCounters {
         self.traffic.latencies.clear();
         for Responses { code, grpc, grpc_status, flags, count, .. } in responses {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();
-            self.count_response(ResponseLabels { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);
+            let labels = Responses { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags, ..Default::default() };
+            self.count_response(labels, *count);
         }
     }
 
-    fn count_response(&mut self, response: ResponseLabels, count: u64) {
+    fn count_response(&mut self, response: Responses, count: u64) {
         let is_full = self.responses.len() >= RESPONSES_MAX && !self.responses.contains_key(&response);
         let response = if is_full {
             let code = response.code.min(999) / 100 * 100;
-            ResponseLabels { code, grpc: false, grpc_status: 0, flags: "-".to_owned() }
+            Responses { code, flags: "-".to_owned(), ..Responses::default() }
         } else {
             response
         };
@@ -48,11 +42,7 @@ impl CumulativeCounters {
     }
 
     pub(super) fn responses(&self) -> Vec<Responses> {
-        let all = self.responses.iter().map(|(response, count)| {
-            let ResponseLabels { code, grpc, grpc_status, flags } = response.clone();
-            Responses { code, grpc, grpc_status, flags, count: *count, ..Responses::default() }
-        });
-        all.collect()
+        self.responses.iter().map(|(labels, count)| Responses { count: *count, ..labels.clone() }).collect()
     }
 }
 
