@@ -75,8 +75,7 @@ use self::{
     diagnosis::ViewCaches,
     history::{Archive, Capacity, History},
     last_uses::LastUses,
-    objectives::SloStates,
-    problems::Evaluations,
+    problems::Problems,
     proxies::ProxyReports,
     requests::RequestTelemetry,
 };
@@ -227,7 +226,8 @@ pub struct Observer {
     reports: Mutex<ProxyReports>,
     requests: RequestTelemetry,
     backends: Backends,
-    objectives: SloStates,
+    /// The states of all SLOs, if this member computes them.
+    objectives: Mutex<Option<Vec<proto::mesh::ObjectiveState>>>,
     clients: StoreClients,
     history: Mutex<History>,
     archive: Arc<Archive>,
@@ -235,7 +235,9 @@ pub struct Observer {
     calls: Mutex<CallHistory>,
     last_uses: Mutex<LastUses>,
     supervisor: Supervisor,
-    evaluations: Evaluations,
+    /// The result of the last evaluation.
+    last_problems: Mutex<Arc<Problems>>,
+    recent_problems: ResponseCache<(), Result<Arc<Problems>, tonic::Status>>,
     views: ViewCaches,
 }
 
@@ -264,7 +266,7 @@ impl Observer {
             started: Instant::now(),
             requests: RequestTelemetry::new(log_streams, envoy_streams, &limits),
             backends: Backends::new(backends),
-            objectives: SloStates::default(),
+            objectives: Mutex::default(),
             others: MemberClients::new(&credentials, limits.member_query_timeout),
             trust_domain: credentials.trust_domain(),
             ca_log: config.ca_log,
@@ -288,7 +290,8 @@ impl Observer {
             calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
             last_uses: Mutex::new(last_uses),
             supervisor: config.supervisor,
-            evaluations: Evaluations::default(),
+            last_problems: Mutex::default(),
+            recent_problems: ResponseCache::new(1),
             clients,
             views: ViewCaches::new(limits.dashboard_queries_max),
         }

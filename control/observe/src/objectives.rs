@@ -14,10 +14,7 @@ mod record;
 mod sli;
 mod sums;
 
-use std::sync::Arc;
-
 use client::Client;
-use parking_lot::Mutex;
 use proto::mesh::{ObjectiveState, ObjectivesRequest, ObserveRequest, observe_client::ObserveClient};
 
 pub(crate) use self::evaluator::run;
@@ -37,31 +34,16 @@ pub struct StoreClients {
     pub mesh_api: control::MeshApi,
 }
 
-/// The states of all SLOs, if this member computes them.
-#[derive(Default)]
-pub(crate) struct SloStates(Mutex<Option<Arc<Vec<ObjectiveState>>>>);
-
-impl SloStates {
-    fn set(&self, states: Option<Vec<ObjectiveState>>) {
-        *self.0.lock() = states.map(Arc::new);
-    }
-
-    /// `None` if another member computes them.
-    pub(crate) fn own(&self) -> Option<Arc<Vec<ObjectiveState>>> {
-        self.0.lock().clone()
-    }
-
-    /// The metrics of the SLOs that this member computes.
-    pub(crate) fn own_series(&self) -> Vec<Series> {
-        self.own().map(|states| series(&states)).unwrap_or_default()
-    }
-}
-
 impl Observer {
+    /// The states of all SLOs. `None` if another member computes them.
+    pub(crate) fn own_objectives(&self) -> Option<Vec<ObjectiveState>> {
+        self.objectives.lock().clone()
+    }
+
     /// The states of all SLOs, from whichever member computes them.
     pub(crate) async fn objectives(&self) -> Vec<ObjectiveState> {
-        if let Some(own) = self.objectives.own() {
-            return own.to_vec();
+        if let Some(own) = self.own_objectives() {
+            return own;
         }
         if self.settings.borrow().objectives.is_empty() {
             return Vec::new();

@@ -23,28 +23,15 @@ mod traffic;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::{Observer, ResponseCache};
+use crate::Observer;
 
 pub(crate) use self::{
     certificates::timestamp,
     list::{Labels, Problem, Problems},
     observations::Observations,
 };
-
-/// The evaluations of one member.
-pub(crate) struct Evaluations {
-    last: Mutex<Arc<Problems>>,
-    recent: ResponseCache<(), Result<Arc<Problems>, Status>>,
-}
-
-impl Default for Evaluations {
-    fn default() -> Self {
-        Self { last: Mutex::default(), recent: ResponseCache::new(1) }
-    }
-}
 
 /// What is wrong in the mesh. `previous` is the result of the last evaluation, which tells when each problem began.
 pub(crate) fn evaluate(observed: &Observations, previous: &Problems) -> Problems {
@@ -64,11 +51,11 @@ impl Observer {
     pub(crate) async fn problems(&self) -> Result<Arc<Problems>, Status> {
         let compute = Box::pin(async {
             let observed = self.observations().await?;
-            let mut last = self.evaluations.last.lock();
+            let mut last = self.last_problems.lock();
             *last = Arc::new(evaluate(&observed, &last));
             Ok(Arc::clone(&last))
         });
-        self.evaluations.recent.get((), compute).await?
+        self.recent_problems.get((), compute).await?
     }
 }
 

@@ -55,11 +55,8 @@ impl Observer {
 
     /// The states of the SLOs. With `local_only`, there are none unless this member evaluates them.
     pub async fn objectives_of(&self, visible: &Namespaces, request: ObjectivesRequest) -> Vec<ObjectiveState> {
-        let mut objectives = if request.local_only {
-            self.objectives.own().map(|own| own.to_vec()).unwrap_or_default()
-        } else {
-            self.objectives().await
-        };
+        let mut objectives =
+            if request.local_only { self.own_objectives().unwrap_or_default() } else { self.objectives().await };
         objectives.retain(|objective| visible.contains(&objective.namespace));
         objectives
     }

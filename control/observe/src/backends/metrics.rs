@@ -44,6 +44,7 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
 impl Observer {
     /// The metrics that this member sends to backends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
-        self.series().into_iter().chain(self.objectives.own_series()).chain([self.build_series()]).collect()
+        let of_objectives = crate::objectives::series(&self.own_objectives().unwrap_or_default());
+        self.series().into_iter().chain(of_objectives).chain([self.build_series()]).collect()
     }
 }

@@ -69,7 +69,7 @@ struct SloEvaluator<'a> {
 impl Drop for SloEvaluator<'_> {
     /// A deposed or failed evaluator must not continue showing its last states.
     fn drop(&mut self) {
-        self.observe.objectives.set(None);
+        *self.observe.objectives.lock() = None;
     }
 }
 
@@ -115,7 +115,7 @@ impl SloEvaluator<'_> {
         for (id, settings) in &settings.objectives {
             states.push(self.evaluate_one(id, settings).await?);
         }
-        self.observe.objectives.set(Some(states));
+        *self.observe.objectives.lock() = Some(states);
         Ok(())
     }
 
