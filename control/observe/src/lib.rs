@@ -336,6 +336,17 @@ impl Observer {
     }
 }
 
+/// Waits until the settings meet a condition. It never returns once the member stops updating them.
+async fn wait_for_settings(
+    mut settings: watch::Receiver<Arc<TelemetrySettings>>,
+    is_met: fn(&TelemetrySettings) -> bool,
+) {
+    let is_stopping = settings.wait_for(|settings| is_met(settings)).await.is_err();
+    if is_stopping {
+        std::future::pending::<()>().await;
+    }
+}
+
 async fn export_audit_log(shared: Arc<Observer>) {
     shared.backends.export_audit_log(&shared.clients.store, shared.settings.clone()).await;
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::pending,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,6 +22,7 @@ use crate::{
     Observer,
     problems::{Problem, Problems, kinds},
     report::unix_time,
+    wait_for_settings,
 };
 
 /// The leader election lock of the evaluator.
@@ -45,12 +45,7 @@ const TXN_OPS_MAX: usize = 100;
 
 /// Evaluates the alerts while there is a receiver and this member is their leader. Runs until dropped.
 pub(crate) async fn run(observe: Arc<Observer>) {
-    let needed = || async {
-        let is_stopping = observe.settings.clone().wait_for(|settings| !receivers(settings).is_empty()).await.is_err();
-        if is_stopping {
-            pending::<()>().await;
-        }
-    };
+    let needed = || wait_for_settings(observe.settings.clone(), |settings| !receivers(settings).is_empty());
     let work = |tenure| notify_as_leader(&observe, tenure);
     observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }

@@ -4,7 +4,7 @@
 //!   at least once, in order, over restarts and for as long as the history keeps an entry.
 //! - It bypasses the backend's queue, which drops its oldest data when access logs fill it.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Get, Op, Tenure, Txn};
 use compiler::TelemetrySettings;
@@ -22,6 +22,7 @@ use super::{
     exporter::{ExportAck, ExportError, Signal, TelemetryData},
     messages,
 };
+use crate::wait_for_settings;
 
 const LOCK: &str = "/mesh/audit-export/leader";
 /// After this time, another member takes over.
@@ -33,11 +34,7 @@ const EXPORTED: &str = "/mesh/audit-export/revisions/";
 impl Backends {
     /// Exports while a backend has the signal `audit` and this member is the leader for it. Runs until dropped.
     pub(crate) async fn export_audit_log(&self, store: &Client, settings: watch::Receiver<Arc<TelemetrySettings>>) {
-        let needed = || async {
-            if settings.clone().wait_for(|settings| !audit_sinks(settings).is_empty()).await.is_err() {
-                pending::<()>().await;
-            }
-        };
+        let needed = || wait_for_settings(settings.clone(), |settings| !audit_sinks(settings).is_empty());
         let work = |tenure| self.export_to_all(store, tenure, settings.clone());
         store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
     }

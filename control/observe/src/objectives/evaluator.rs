@@ -25,6 +25,7 @@ use crate::{
     history::HOUR,
     report::unix_time,
     states::{SloState, parse_state},
+    wait_for_settings,
 };
 
 /// The leader election lock of the SLO evaluator.
@@ -47,13 +48,7 @@ type Id = (String, String);
 
 /// Evaluates the SLOs while there are any and this member is their leader. Runs until dropped.
 pub(crate) async fn run(observe: Arc<Observer>) {
-    let needed = || async {
-        let is_stopping =
-            observe.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
-        if is_stopping {
-            pending::<()>().await;
-        }
-    };
+    let needed = || wait_for_settings(observe.settings.clone(), |settings| !settings.stored_objectives.is_empty());
     let work =
         |tenure| SloEvaluator { observe: &observe, clients: &observe.clients, tenure, slos: BTreeMap::new() }.run();
     observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
