@@ -3,14 +3,14 @@
 //! - A report has the traffic since the last one. A lost report is not resent.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
 use agent::{Config, ServerConnection, ServerConnections, node};
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use proto::mesh::{ProxyReport, UnhealthyEndpoint, observe_client::ObserveClient};
 use tasks::TaskGroup;
 use tokio_util::sync::CancellationToken;
@@ -65,13 +65,9 @@ impl Reporter {
     }
 
     async fn report_to(&self, connection: &ServerConnection) {
-        let own = ReportHeader {
-            node: node(&self.config, self.config.advertise_address(connection.address)).id,
-            metrics_address: self
-                .metrics_address(connection.address)
-                .map(|address| address.to_string())
-                .unwrap_or_default(),
-        };
+        let node = node(&self.config, self.config.advertise_address(connection.address)).id;
+        let metrics_address = self.metrics_address(connection.address).map(|address| address.to_string());
+        let own = ProxyReport { node, metrics_address: metrics_address.unwrap_or_default(), ..ProxyReport::default() };
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
             if let Err(status) = ObserveClient::new(connection.channel.clone()).report(reports).await {
@@ -92,74 +88,53 @@ impl Reporter {
     }
 }
 
-/// The fields that are the same in each report on one control plane connection.
-#[derive(Clone)]
-struct ReportHeader {
-    /// The ID of its xDS node.
-    node: String,
-    metrics_address: String,
-}
-
-/// A report now, one each second, and one as soon as the proxy stops.
+/// A report now, one each second, and one as soon as the proxy stops. `own` has the fields that are the same in each
+/// report on one control plane connection.
 fn reports(
     shared: Arc<ProxyShared>,
-    own: ReportHeader,
+    own: ProxyReport,
     stop: CancellationToken,
 ) -> impl Stream<Item = ProxyReport> + Send {
-    struct ReportStreamState {
-        waiting: VecDeque<ProxyReport>,
-        is_first: bool,
-        reported_stop: bool,
-    }
-    let start = ReportStreamState { waiting: VecDeque::new(), is_first: true, reported_stop: false };
-    stream::unfold(start, move |mut state| {
+    // The state is whether the last report has said that the proxy stops. It is `None` before the first.
+    let reports = stream::unfold(None, move |reported_stop: Option<bool>| {
         let shared = shared.clone();
         let own = own.clone();
         let stop = stop.clone();
         async move {
-            if state.waiting.is_empty() {
-                if !std::mem::take(&mut state.is_first) {
-                    tokio::select! {
-                        () = tasks::next_tick(INTERVAL) => {}
-                        () = stop.cancelled(), if !state.reported_stop => {}
-                    }
+            if let Some(reported_stop) = reported_stop {
+                tokio::select! {
+                    () = tasks::next_tick(INTERVAL) => {}
+                    () = stop.cancelled(), if !reported_stop => {}
                 }
-                state.reported_stop = stop.is_cancelled();
-                state.waiting = shared.report(&own, state.reported_stop);
             }
-            let report = state.waiting.pop_front()?;
-            Some((report, state))
+            let stopping = stop.is_cancelled();
+            Some((stream::iter(shared.report(own, stopping)), Some(stopping)))
         }
-    })
+    });
+    reports.flatten()
 }
 
 impl ProxyShared {
     /// The state and the traffic since the last report, in one or more messages.
-    fn report(&self, own: &ReportHeader, stopping: bool) -> VecDeque<ProxyReport> {
+    fn report(&self, own: ProxyReport, stopping: bool) -> Vec<ProxyReport> {
         let not_after = self.credentials.svid().map(|svid| svid.validity().not_after);
         let not_after = not_after.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
         let down = self.telemetry.supervisor.down().into_iter().map(|task| format!("the task {task} is down"));
         let state = ProxyReport {
-            node: own.node.clone(),
             workload: Some(self.telemetry.local_workload()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
             problems: down.chain(self.telemetry.problems.all()).chain(self.scripts.problems(Instant::now())).collect(),
             stopping,
-            edges: Vec::new(),
-            metrics_address: own.metrics_address.clone(),
             unhealthy: self.unhealthy(),
-            calls: Vec::new(),
-            dropped_calls: 0,
-            recorded: Vec::new(),
-            continued: false,
             handshakes: self.telemetry.edge_handshakes.recent(Instant::now()),
+            ..own
         };
         let edges = self.telemetry.traffic_since_last();
         let (calls, mut dropped_calls) = self.telemetry.calls_since_last();
         let mut recorded = self.telemetry.recorded_since_last();
         let mut edges = edges.into_iter();
         let mut calls = calls.into_iter();
-        let mut messages = VecDeque::new();
+        let mut messages = Vec::new();
         while messages.is_empty() || edges.len() + calls.len() > 0 {
             let mut fields = 0;
             let fitting = edges.as_slice().iter().take_while(|edge| {
@@ -169,7 +144,7 @@ impl ProxyShared {
                 fields <= EDGE_FIELDS_MAX
             });
             let fitting = fitting.count().max(1);
-            messages.push_back(ProxyReport {
+            messages.push(ProxyReport {
                 edges: edges.by_ref().take(fitting).collect(),
                 calls: calls.by_ref().take(CALLS_MAX).collect(),
                 dropped_calls: std::mem::take(&mut dropped_calls),
