@@ -33,7 +33,6 @@ use bytes::Bytes;
 use codecs::{http1::Malformed, http2::Incoming};
 use filters::Sanitizer;
 use futures_util::future::OptionFuture;
-use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
 use telemetry::UploadProgress;
 use tokio::{
@@ -105,24 +104,6 @@ pub(crate) enum ClientBodyError {
     Malformed = 1,
     Stalled,
     TooLarge,
-}
-
-impl ClientBodyError {
-    pub(crate) fn status(self) -> StatusCode {
-        match self {
-            Self::Malformed => StatusCode::BAD_REQUEST,
-            Self::Stalled => StatusCode::REQUEST_TIMEOUT,
-            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        }
-    }
-
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::Malformed => "bad request: a chunk of the body is malformed",
-            Self::Stalled => "timed out waiting for the request body",
-            Self::TooLarge => "Payload Too Large",
-        }
-    }
 }
 
 /// Measures a request body while it is sent.

@@ -207,7 +207,13 @@ impl Failure {
             }
             Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
             Self::UpgradeRejected => (StatusCode::FORBIDDEN, Bytes::new()),
-            Self::Body(client_error) => (client_error.status(), Bytes::from_static(client_error.text().as_bytes())),
+            Self::Body(ClientBodyError::Malformed) => {
+                (StatusCode::BAD_REQUEST, "bad request: a chunk of the body is malformed".into())
+            }
+            Self::Body(ClientBodyError::Stalled) => {
+                (StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body".into())
+            }
+            Self::Body(ClientBodyError::TooLarge) => (StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large".into()),
             Self::BodyNotStored => unavailable("the gateway has no disk space to buffer the request body".to_owned()),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, Bytes::from(format!("{RESET}protocol error"))),
             Self::Host(why) => unavailable(why.to_string()),
