@@ -33,6 +33,8 @@ const NAMED_MAX: usize = 4;
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 /// Once a request has waited this long at its caller, the callee's proxy has reported it as hung if it has arrived.
 const REPORTED_WAIT_MICROS: u64 = 8_000_000;
+/// A request that its client abandons sooner may not have reached the callee's proxy, even in a healthy network.
+const ARRIVAL_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
 /// minute if the time range ends now, and of the whole range otherwise.
@@ -135,14 +137,15 @@ impl<'a> CauseAnalysis<'a> {
         // Envoy reports neither its host nor hung requests.
         let proxies = self.catalog.placements(&cause.node);
         let reports_hangs = !proxies.is_empty() && proxies.values().all(|one| !one.is_lost && !one.host.is_empty());
-        let waits_outside = reports_hangs
-            && received.longest_wait_micros >= REPORTED_WAIT_MICROS
-            && served.is_none_or(|served| served.hung_requests == 0);
+        let abandoned = |traffic: &Traffic| traffic.no_response + traffic.count(Outcome::ResponseTimeout);
+        let none_has_arrived = reports_hangs && served.is_none_or(|own| own.hung_requests + abandoned(own) == 0);
+        let hung = if received.longest_wait_micros >= REPORTED_WAIT_MICROS { received.hung_requests } else { 0 };
+        let stuck = hung + abandoned(received).min(slower_than(received, ARRIVAL_TIME_MAX));
         if is_most(received.count(Outcome::ConnectRefused)) {
             Some("refuses connections, so its application is down")
         } else if is_most(received.count(Outcome::ConnectTimeout).saturating_sub(local_timeouts)) {
             Some("is unreachable (connection attempts time out in the network)")
-        } else if waits_outside && is_most(affected(Symptom::Hung, received)) {
+        } else if none_has_arrived && is_most(stuck) {
             Some("is unreachable (requests are stuck in the network or in callers' proxies)")
         } else {
             None

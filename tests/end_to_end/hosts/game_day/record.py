@@ -54,19 +54,19 @@ GITEA = [
         "gitea_untrusted_provider",
         2,
         f"meshstore mesh get routesettings login -o yaml > login.yaml; echo '{UNTRUSTED}' | meshstore mesh apply -f -",
-        "meshstore mesh apply -f login.yaml --wait; sleep 10",
+        "grep -v resourceVersion login.yaml | meshstore mesh apply -f - --wait && sleep 10",
     ),
     (
         "gitea_wrong_policy",
         4,
         f"echo '{POLICY.replace('redis', 'postgres')}' > policy.yaml; meshstore mesh apply -f policy.yaml --wait",
-        "meshstore mesh delete -f policy.yaml; sleep 10",
+        "meshstore mesh delete -f policy.yaml && sleep 15",
     ),
     (
         "gitea_firewall",
         6,
         f"{ON_GITEA} nft 'table ip firewall {{ chain in {{ {FIREWALL} }}; }}'",
-        f"{ON_GITEA} nft delete table ip firewall; sleep 10",
+        f"{ON_GITEA} nft delete table ip firewall && sleep 10",
     ),
     ("gitea_stopped_postgres", 4, "kill -INT $(head -n 1 ../10.0.0.6/db/postmaster.pid)", ""),
 ]

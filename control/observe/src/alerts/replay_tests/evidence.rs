@@ -1,36 +1,35 @@
-//! An incident and a revision need evidence. The traffic is written by hand, after that of Gitea behind a gateway.
+//! An incident and a revision need evidence. These tests replay the recorded traffic of Gitea behind a gateway.
 //!
-//! Gitea's health check calls its database, and Gitea responds with 4xx in ordinary use.
+//! In ordinary use, half of Gitea's responses are 401 or 404, and a rate limit rejects as many requests again. Gitea's
+//! health check calls its database.
 
 use proto::mesh::{Change, HistoryEntry, Resource, affected_call::Effect};
 
-use super::{Proxy, Replay, micros};
+use super::{Proxy, Replay, micros, recording};
 
-const PROXIES: [Proxy; 4] = [
+const PROXIES: [Proxy; 5] = [
     ("router", "edge", "edge-1"),
     ("sidecar", "gitea-1", "app-1"),
-    ("sidecar", "postgres-1", "db-1"),
-    ("sidecar", "minio-1", "db-1"),
+    ("sidecar", "postgres-1", "data-1"),
+    ("sidecar", "redis-1", "data-1"),
+    ("sidecar", "minio-1", "data-1"),
 ];
-const SERVED: &str = "outbound mtls edge gitea-1 gitea.svc succeeded=8 client_errors=2
-                      inbound mtls edge gitea-1 gitea.svc succeeded=8 client_errors=2";
-const QUERIES: &str =
-    "outbound mtls gitea-1 postgres-1 postgres.svc open_connections=2 tcp_received_bytes=900 tcp_sent_bytes=900";
-/// The caller's proxy sees a reset.
-const DENIED_QUERIES: &str = "outbound mtls gitea-1 postgres-1 postgres.svc connections=1 failed_connections=1 reset=1
-                              inbound mtls gitea-1 postgres-1 postgres.svc denied=1";
-const ERRORS: &str = "outbound mtls edge gitea-1 gitea.svc server_errors=10";
-const NO_GITEA: &str = "outbound plaintext edge - gitea.svc server_errors=10 no_endpoint=10";
-
-fn step(lines: &[&str]) -> String {
-    lines.join("\n").replace(".svc", ".default.svc.cluster.local")
-}
 
 /// The application, just after a step of its rollout in revision 32.
 async fn gitea() -> Replay {
-    let mut mesh = Replay::new(&PROXIES, &["gitea", "minio", "postgres"], &step(&[SERVED, QUERIES])).await;
+    let mut mesh = Replay::new(&PROXIES, &["gitea", "minio", "postgres", "redis"], &recording("gitea_healthy")).await;
     mesh.change(32, "RolloutState", "gitea", Some(Effect::Rerouted));
     mesh
+}
+
+/// A variant: the recording of ordinary use, in which `edges` replace those from the gateway.
+fn at_the_gateway(edges: &str) -> String {
+    let edges = edges.replace(".svc", ".default.svc.cluster.local");
+    let step = |step: &str| {
+        let others = step.lines().filter(|line| !line.contains(" edge "));
+        others.chain(edges.lines()).collect::<Vec<_>>().join("\n")
+    };
+    recording("gitea_healthy").split("\n\n").map(step).collect::<Vec<_>>().join("\n\n")
 }
 
 impl Replay {
@@ -41,10 +40,18 @@ impl Replay {
         self.changes.insert(0, (entry, effect));
     }
 
-    fn set_running(&mut self, names: &[&str]) {
+    /// These services lose their endpoints, and all others have them.
+    fn set_down(&mut self, names: &[&str]) {
         for service in &mut self.services {
-            let proxies = if names.contains(&service.name.as_str()) { self.proxies } else { &[] };
+            let proxies = if names.contains(&service.name.as_str()) { &[] } else { self.proxies };
             *service = super::service(&service.name, proxies);
+        }
+    }
+
+    async fn assert_no_problem(&mut self, traffic: &str, seconds: u64) {
+        for step in super::steps(traffic, seconds) {
+            self.play(step, 5).await;
+            assert!(self.problems.active.is_empty(), "{step}: {:#?}", self.problems.active);
         }
     }
 
@@ -58,29 +65,31 @@ impl Replay {
 }
 
 #[tokio::test]
-async fn ordinary_use_is_no_problem() {
-    let cases: [&[&str]; 6] = [
-        &[SERVED, "outbound mtls gitea-1 minio-1 minio.svc succeeded=3 client_errors=1"],
-        &[SERVED, "outbound plaintext edge - gitea.svc limited=25"],
-        &["outbound plaintext edge - gitea.svc redirected=5 unauthenticated=5 responded=5"],
-        // A scanner at the gateway, and a rejected plaintext client.
-        &[SERVED, "outbound plaintext edge - gitea.svc denied=50 bad_request=9"],
-        &[SERVED, "outbound plaintext edge - - no_route=50"],
-        &[SERVED, "inbound plaintext - minio-1 minio.svc denied=9"],
-    ];
-    for lines in cases {
-        let mut mesh = gitea().await;
-        for _ in 0..16 {
-            mesh.play(&step(&[lines, &[QUERIES]].concat()), 5).await;
-            assert!(mesh.problems.active.is_empty(), "{lines:?}: {:#?}", mesh.problems.active);
-        }
+async fn ordinary_use_with_idle_minutes_is_no_problem() {
+    let mut mesh = gitea().await;
+    let healthy = recording("gitea_healthy");
+    for traffic in [healthy.as_str(), "", &healthy] {
+        mesh.assert_no_problem(traffic, 120).await;
+    }
+}
+
+#[tokio::test]
+async fn clients_that_the_mesh_turns_away_are_no_problem() {
+    let served = "outbound mtls edge gitea-1 gitea.svc succeeded=15 client_errors=15";
+    for edges in [
+        "outbound plaintext edge - gitea.svc redirected=5 unauthenticated=5 responded=5".to_owned(),
+        format!("{served}\noutbound plaintext edge - gitea.svc denied=50 bad_request=9"),
+        format!("{served}\noutbound plaintext edge - - no_route=50"),
+        format!("{served}\ninbound plaintext - minio-1 minio.svc denied=9"),
+    ] {
+        gitea().await.assert_no_problem(&at_the_gateway(&edges), 70).await;
     }
 }
 
 #[tokio::test]
 async fn a_rollout_that_brings_4xx_responses_is_named() {
     let mut mesh = gitea().await;
-    mesh.play(&step(&["outbound mtls edge gitea-1 gitea.svc client_errors=10", QUERIES]), 60).await;
+    mesh.play(&at_the_gateway("outbound mtls edge gitea-1 gitea.svc client_errors=30"), 60).await;
     mesh.assert_cause("gitea is degraded: 100 % of the requests get a 4xx status", Some(32));
 }
 
@@ -88,8 +97,8 @@ async fn a_rollout_that_brings_4xx_responses_is_named() {
 async fn an_untrusted_identity_provider_is_the_cause_itself() {
     let mut mesh = gitea().await;
     mesh.provider_failure = ("RouteSettings default/login", "login_failed{the_identity_provider_is_unavailable}");
-    mesh.play(&step(&[SERVED, QUERIES, "outbound plaintext edge - gitea.svc provider_failed=10"]), 90).await;
-    let summary = "RouteSettings default/login is failing: 50 % of the calls cannot be checked \
+    mesh.play(&recording("gitea_untrusted_provider"), 100).await;
+    let summary = "RouteSettings default/login is failing: 100 % of the calls cannot be checked \
                    (the identity provider is unavailable); it affects gitea and edge.";
     assert_eq!(mesh.only_problem(), ("MeshProviderFailing", summary));
     assert_eq!(mesh.alerts(), [("MeshProviderFailing", true)]);
@@ -99,7 +108,7 @@ async fn an_untrusted_identity_provider_is_the_cause_itself() {
 async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
     let mut mesh = gitea().await;
     mesh.change(33, "AuthorizationPolicy", "gitea", Some(Effect::Denied));
-    mesh.play(&step(&["outbound mtls edge gitea-1 gitea.svc denied=10", QUERIES]), 30).await;
+    mesh.play(&at_the_gateway("outbound mtls edge gitea-1 gitea.svc denied=30"), 30).await;
     mesh.assert_cause("gitea denies calls", Some(33));
 }
 
@@ -107,12 +116,12 @@ async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
 async fn a_denied_database_comes_before_the_application_that_fails_with_it() {
     let mut mesh = gitea().await;
     mesh.change(33, "AuthorizationPolicy", "postgres", Some(Effect::Denied));
-    mesh.play(&step(&[ERRORS, DENIED_QUERIES]), 10).await;
-    mesh.assert_cause("postgres denies calls", Some(33));
-    mesh.set_running(&["minio", "postgres"]);
-    mesh.play(&step(&[NO_GITEA, DENIED_QUERIES]), 30).await;
-    mesh.assert_cause("postgres denies calls", Some(33));
-    assert_eq!(mesh.only_problem().0, "MeshServiceFailing");
+    mesh.set_down(&["gitea"]);
+    for _ in 0..4 {
+        mesh.play(&recording("gitea_wrong_policy"), 20).await;
+        mesh.assert_cause("postgres denies calls", Some(33));
+        assert_eq!(mesh.only_problem().0, "MeshServiceFailing");
+    }
 }
 
 #[tokio::test]
@@ -120,30 +129,39 @@ async fn neither_a_policy_nor_its_rollback_explains_a_stopped_database() {
     for healthy_seconds in [10, 120] {
         let mut mesh = gitea().await;
         mesh.change(33, "AuthorizationPolicy", "postgres", Some(Effect::Denied));
-        mesh.play(&step(&[ERRORS, DENIED_QUERIES]), 30).await;
+        mesh.play(&recording("gitea_wrong_policy"), 30).await;
         mesh.change(34, "AuthorizationPolicy", "postgres", None);
-        mesh.play(&step(&[SERVED, QUERIES]), healthy_seconds).await;
+        mesh.play(&recording("gitea_healthy"), healthy_seconds).await;
         let stopped = mesh.now;
-        mesh.set_running(&["minio"]);
-        let no_postgres = "outbound plaintext gitea-1 - postgres.svc connections=2 failed_connections=2 no_endpoint=2";
-        mesh.play(&step(&[NO_GITEA, no_postgres]), 20).await;
+        mesh.set_down(&["gitea", "postgres"]);
+        mesh.play(&recording("gitea_stopped_postgres"), 20).await;
         mesh.assert_cause("postgres is down", None);
         assert!(mesh.problems.active[0].onset >= Some(stopped), "{:#?}", mesh.problems.active);
     }
 }
 
+/// In the recording, the clients give up before their requests count as hung.
+#[tokio::test]
+async fn a_firewall_before_the_application_points_to_the_network() {
+    let mut mesh = gitea().await;
+    for _ in 0..3 {
+        mesh.play(&recording("gitea_firewall"), 30).await;
+        mesh.assert_cause("gitea is unreachable (requests are stuck in the network", None);
+    }
+}
+
 #[tokio::test]
 async fn calls_that_never_arrive_point_to_the_network_and_refused_ones_to_the_application() {
-    let hung = "gitea-1 gitea.svc active_requests=10 hung_requests=10 longest_wait_micros=9000000";
-    let failed = "outbound plaintext edge gitea-1 gitea.svc server_errors=4";
-    for (lines, start, revision) in [
+    let hung = "gitea-1 gitea.svc active_requests=30 hung_requests=30 longest_wait_micros=9000000";
+    let failed = "outbound plaintext edge gitea-1 gitea.svc server_errors=10";
+    for (edges, start, revision) in [
         (format!("outbound mtls edge {hung}"), "gitea is unreachable (requests are stuck in the network", None),
-        (format!("{failed} connect_timeout=4"), "gitea is unreachable (connection attempts time out", None),
-        (format!("{failed} connect_refused=4"), "gitea refuses connections, so its application is down", None),
+        (format!("{failed} connect_timeout=10"), "gitea is unreachable (connection attempts time out", None),
+        (format!("{failed} connect_refused=10"), "gitea refuses connections, so its application is down", None),
         (format!("outbound mtls edge {hung}\ninbound mtls edge {hung}"), "gitea hangs (in itself or in", Some(32)),
     ] {
         let mut mesh = gitea().await;
-        mesh.play(&step(&[&lines, QUERIES]), 30).await;
+        mesh.play(&at_the_gateway(&edges), 30).await;
         mesh.assert_cause(start, revision);
     }
 }
