@@ -204,7 +204,8 @@ impl Client<'_> {
             return Err(LoginError::State);
         }
         let Some(code) = parameters.get("code") else {
-            return Err(refused(parameters.get("error").map_or("it has sent no code", String::as_str)));
+            let code = parameters.get("error").map_or("it has sent no code", String::as_str);
+            return Err(LoginError::Refused(error_code(code)));
         };
         let client = self.oauth().set_redirect_uri(state.redirect_uri.clone());
         let _permit = self.provider.transport.admit_code().await?;
@@ -228,7 +229,7 @@ impl Client<'_> {
         let client = self.oauth();
         let request = client.exchange_refresh_token(&refresh_token);
         let response = match request.request_async(&self.provider.transport).await.map_err(token_error) {
-            Err(LoginError::Refused(code)) if OUTAGE_CODES.contains(&code.as_str()) => return Err(unavailable(code)),
+            Err(LoginError::NoToken(code)) if OUTAGE_CODES.contains(&code.as_str()) => return Err(unavailable(code)),
             result => result?,
         };
         if let Some(token) = &response.extra_fields().id_token {
@@ -322,13 +323,13 @@ impl Client<'_> {
 fn token_error(error: RequestTokenError<LoginError, BasicErrorResponse>) -> LoginError {
     match error {
         RequestTokenError::Request(error) => error,
-        RequestTokenError::ServerResponse(response) => refused(response.error().as_ref()),
+        RequestTokenError::ServerResponse(response) => LoginError::NoToken(error_code(response.error().as_ref())),
         RequestTokenError::Parse(..) | RequestTokenError::Other(_) => unavailable("its token response is malformed"),
     }
 }
 
-fn refused(code: &str) -> LoginError {
-    LoginError::Refused(format!("{:.64}", types::printable(code)))
+fn error_code(code: &str) -> String {
+    format!("{:.64}", types::printable(code))
 }
 
 #[cfg(test)]

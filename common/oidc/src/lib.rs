@@ -39,9 +39,13 @@ pub enum LoginError {
     /// The `state` is forged or too old, or it belongs to another browser.
     #[error("this login has expired, or it was not started in this browser: allow cookies, and try again")]
     State,
-    /// The provider has refused the user, the code, or this client. It has the provider's error code.
+    /// The redirect says that the provider has refused the user or this client. It has the error code, which the
+    /// browser can forge.
     #[error("the identity provider has refused the login: {0}")]
     Refused(String),
+    /// The provider's token endpoint has refused the code or this client. It has the provider's error code.
+    #[error("the identity provider has refused the login: {0}")]
+    NoToken(String),
     /// The provider's ID token fails a check.
     #[error("the ID token is invalid: {0}")]
     IdToken(String),
@@ -56,14 +60,19 @@ pub enum LoginError {
 impl LoginError {
     /// Whether a new login may succeed at once, because only the `state` or the code of a callback was outdated.
     pub fn is_outdated_callback(&self) -> bool {
-        matches!(self, Self::State) || matches!(self, Self::Refused(code) if code == "invalid_grant")
+        matches!(self, Self::State) || matches!(self, Self::NoToken(code) if code == "invalid_grant")
+    }
+
+    /// Whether the provider or the settings of this client are at fault, so that no user can cause or avoid it.
+    pub fn is_of_provider(&self) -> bool {
+        matches!(self, Self::NoToken(_) | Self::IdToken(_) | Self::Unavailable(_)) && !self.is_outdated_callback()
     }
 
     /// The status of the response that reports it.
     pub fn status(&self) -> StatusCode {
         match self {
             Self::State => StatusCode::BAD_REQUEST,
-            Self::Refused(_) | Self::IdToken(_) | Self::TooLarge => StatusCode::FORBIDDEN,
+            Self::Refused(_) | Self::NoToken(_) | Self::IdToken(_) | Self::TooLarge => StatusCode::FORBIDDEN,
             Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
@@ -77,4 +86,16 @@ pub fn now() -> u64 {
 /// Nanoseconds of Unix time.
 pub fn now_nanos() -> u64 {
     types::unix_nanos(SystemTime::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_client_secret_is_a_fault_of_the_provider_and_a_forged_redirect_is_not() {
+        assert!(LoginError::NoToken("invalid_client".to_owned()).is_of_provider());
+        assert!(!LoginError::NoToken("invalid_grant".to_owned()).is_of_provider());
+        assert!(!LoginError::Refused("invalid_client".to_owned()).is_of_provider());
+    }
 }

@@ -212,12 +212,17 @@ impl Exchange {
         let late_reply = scripts.and_then(|scripts| scripts.verdicts.lock().late_reply.take());
         let failure = late_reply.as_ref().unwrap_or(failure);
         tracing::debug!(?failure, "request not forwarded");
+        let is_waiting_for_provider = self.record.outcome == Outcome::ProviderFailed;
         self.record.failed(failure);
         let is_of_route = matches!(failure, Failure::NoCluster(_)) || failure.outcome() == Outcome::Aborted;
         if let Some(routed) = self.routed.as_ref().filter(|_| is_of_route) {
             self.record.replied_by(&routed.route);
         }
-        failure.reply(self.record.grpc)
+        let mut reply = failure.reply(self.record.grpc);
+        if is_waiting_for_provider && matches!(failure, Failure::DeadlineExceeded) {
+            reply.outcome = Outcome::ProviderFailed;
+        }
+        reply
     }
 
     /// The request as filters see it.

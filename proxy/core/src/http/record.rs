@@ -36,6 +36,8 @@ use crate::{
 
 /// A client that disconnects after it has waited this long for the rest of a response has timed out.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// A client that leaves sooner has only cancelled its request. That says nothing about the provider it has waited for.
+const PROVIDER_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
@@ -254,10 +256,16 @@ impl RequestRecord {
         }
     }
 
-    /// Records the route and the cluster.
+    /// Records the route and the cluster. From now on, the request counts as in flight.
     pub(super) fn routed(&mut self, route: &Route, cluster: &str, destination: PeerLabelsId) {
         self.destination = destination;
         self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
+        if self.attempts.in_flight.is_none() {
+            let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
+            let active = ActiveRequest::new(self.stream_key(), self.started, upload);
+            let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
+            self.attempts.in_flight = Some(in_flight);
+        }
         if let Some(details) = &mut self.details {
             cluster.clone_into(&mut details.cluster);
         }
@@ -271,12 +279,12 @@ impl RequestRecord {
         self.summary.replying_route = Some(Arc::clone(route));
     }
 
-    /// Counts the request as in flight. While it waits for a filter, such as an authorizer, its backend does not hang.
-    pub(super) fn forwarding(&mut self) {
-        let upload = self.body_stats.clone().map(|stats| stats as Arc<dyn UploadProgress>);
-        let active = ActiveRequest::new(self.stream_key(), self.started, upload);
-        let in_flight = self.telemetry().shard(self.connection.worker).request_began(active);
-        self.attempts.in_flight = Some(in_flight);
+    /// Waits for an authorizer or an identity provider. If the client leaves meanwhile, the backend is not at fault.
+    pub(super) async fn await_provider<T>(&mut self, call: impl Future<Output = T>) -> T {
+        self.outcome = Outcome::ProviderFailed;
+        let result = call.await;
+        self.outcome = Outcome::ClientLeft;
+        result
     }
 
     fn stream_key(&self) -> StreamKey {
@@ -466,6 +474,9 @@ impl Drop for RequestRecord {
             if !awaits_client && self.stalled.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT_MIN) {
                 self.broke_off(&Failure::Timeout);
             }
+        }
+        if self.status == 0 && self.outcome == Outcome::ProviderFailed && self.started.elapsed() < PROVIDER_WAIT_MIN {
+            self.outcome = Outcome::BadRequest;
         }
         let request_stats = self.request_stats();
         let duration = (200..500).contains(&self.status).then_some(request_stats.duration);

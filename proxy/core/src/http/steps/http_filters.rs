@@ -179,7 +179,7 @@ async fn ask_authorizer(exchange: &mut Exchange, check: &ExtAuthzCheck) -> Resul
         read => read?,
     };
     let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
-    let response = check_request(connection, authorizer, &request, buffered).await;
+    let response = record.await_provider(check_request(connection, authorizer, &request, buffered)).await;
     if let Some(authorized) = &mut grant.authorized {
         authorized.checks.push(ExtAuthzResult { check: check.clone(), response: response.clone() });
     }

@@ -50,7 +50,7 @@ pub(in crate::http) fn take_domain_cookies(exchange: &mut Exchange) -> Flow<'_> 
 /// Authenticates the user of a route that requires a login, and serves the login's callback and logout paths. This step
 /// comes before the filters, so that authorization policies see the user's claims.
 pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
-    let Exchange { connection, head, snapshot, routed, .. } = exchange;
+    let Exchange { connection, head, record, snapshot, routed, .. } = exchange;
     if [CALLBACK_PATH, LOGOUT_PATH].contains(&head.uri.path()) {
         let host = head.headers.get_str(HOST).unwrap_or_default();
         let logins = snapshot.route_table(&connection.config.routes, host).map(|table| table.logins(host));
@@ -58,7 +58,7 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
         let route = routed.as_ref().map(|routed| &*routed.route);
         logins.retain(|login| may_serve_own_path(connection, head, login, route));
         if !logins.is_empty() {
-            return Flow::Wait(Box::pin(serve_own_path(connection, head, logins)));
+            return Flow::Wait(Box::pin(record.await_provider(serve_own_path(connection, head, logins))));
         }
     }
     let has_login = |routed: &&Routed| routed.route.host_has_login || has_login_on_another_port(snapshot, head);
@@ -66,7 +66,9 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
     match routed.route.filters.login() {
         // A preflight request has no cookies. A CORS policy may respond to it, and otherwise the route's filter denies
         // it.
-        Some(login) if !is_preflight(head) => Flow::Wait(Box::pin(find_user(connection, head, login.clone()))),
+        Some(login) if !is_preflight(head) => {
+            Flow::Wait(Box::pin(record.await_provider(find_user(connection, head, login.clone()))))
+        }
         _ => {
             remove_own_cookies(&mut head.headers);
             Flow::Continue
@@ -113,10 +115,11 @@ async fn serve_own_path(
     logins: Vec<Arc<Login>>,
 ) -> Result<(), Failure> {
     let mut browser = browser(connection, head);
+    let failed = |error| failure(&error, logins.first().filter(|_| logins.len() == 1));
     let next = if head.uri.path() == CALLBACK_PATH {
-        Some(browser.finish(&logins, head.uri.query().unwrap_or_default()).await?)
+        Some(browser.finish(&logins, head.uri.query().unwrap_or_default()).await.map_err(failed)?)
     } else if matches!(head.headers.get_str(SEC_FETCH_DEST), None | Some("document" | "empty")) {
-        browser.log_out(&logins).await?
+        browser.log_out(&logins).await.map_err(failed)?
     } else {
         // Otherwise an image in a user's post would log all its readers out.
         let reply = LocalReply::new(Outcome::BadRequest, StatusCode::FORBIDDEN, "Follow a link to log out.");
@@ -199,20 +202,15 @@ fn with_cookies(mut reply: LocalReply, browser: Browser<'_>) -> Failure {
     Failure::Filter(Box::new(reply))
 }
 
-impl From<LoginError> for Failure {
-    fn from(error: LoginError) -> Self {
-        failure(&error, None)
-    }
-}
-
-/// `login` is `None` on the gateway's own paths, which serve all logins of a host.
+/// `login` is `None` if it is not known which of a host's logins has failed.
 fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
     let details = format!("login_failed{{{}}}", error.to_string().replace(' ', "_"));
     // Only the access log says what the gateway has found in its network.
-    let (outcome, body) = match error {
-        LoginError::Unavailable(_) => (Outcome::ProviderFailed, "The identity provider is unavailable.".to_owned()),
-        error => (Outcome::Unauthenticated, format!("Cannot log in: {error}.")),
+    let body = match error {
+        LoginError::Unavailable(_) => "The identity provider is unavailable.".to_owned(),
+        error => format!("Cannot log in: {error}."),
     };
+    let outcome = if error.is_of_provider() { Outcome::ProviderFailed } else { Outcome::Unauthenticated };
     let reply = LocalReply::denying(DenialReason::LoginFailed, details, error.status(), "");
     let source = login.and_then(|login| login.source.clone());
     Failure::Filter(Box::new(LocalReply { outcome, body: body.into(), ..reply.with_source(source) }))

@@ -142,7 +142,6 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> ResponseResult 
     };
     let started = connection.config.filters.envoy_headers.then(Instant::now);
     let request = (&mut *head, mem::replace(body, RequestBody::Empty));
-    record.forwarding();
     let outcome =
         UpstreamRequest::new(cluster, connection.worker, request, &options, &mut record.attempts).send().await;
     record.attempted();
