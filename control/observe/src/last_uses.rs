@@ -23,7 +23,8 @@ pub(crate) const PAUSE_SECONDS_MAX: u64 = 5 * MINUTE;
 /// The table, as members store and exchange it. Times are seconds of Unix time.
 #[derive(Clone, Message)]
 pub(crate) struct UseTable {
-    /// By [`explain::callee_key`]. Each has the proxy that was called last, and its uses by principal and port.
+    /// By [`explain::callee_key`]. Each has its uses by principal and port. Its proxy is the one that was called last,
+    /// with only the labels that all called proxies share. So a later Service cannot select just some of them.
     #[prost(btree_map = "string, message", tag = "1")]
     callees: BTreeMap<String, ProxyCalls>,
     /// The oldest first, with a gap between each two.
@@ -96,8 +97,8 @@ impl LastUses {
     fn add(&mut self, key: &str, proxy: ProxyProperties, uses: Vec<ReportedCall>) {
         let size = self.sizes.entry((proxy.namespace.clone(), proxy.service_account.clone())).or_default();
         let callee = self.table.callees.entry(key.to_owned()).or_default();
-        let newest = |calls: &[ReportedCall]| calls.iter().map(|call| call.last_seen).max();
-        let is_newer = newest(&uses) >= newest(&callee.calls);
+        let last = |calls: &[ReportedCall]| calls.iter().map(|call| call.last_seen).max();
+        let is_newer = last(&uses) >= last(&callee.calls);
         for call in uses {
             let fits = self.len < self.max
                 && *size < self.service_account_max
@@ -117,9 +118,12 @@ impl LastUses {
         }
         if callee.calls.is_empty() {
             self.table.callees.remove(key);
-        } else if is_newer {
-            callee.proxy = Some(proxy);
+            return;
         }
+        let earlier = callee.proxy.take().unwrap_or_else(|| proxy.clone());
+        let (mut newest, other) = if is_newer { (proxy, earlier) } else { (earlier, proxy) };
+        newest.labels.retain(|name, value| other.labels.get(name) == Some(value));
+        callee.proxy = Some(newest);
     }
 
     fn add_periods(&mut self, more: impl IntoIterator<Item = Period>) {

@@ -60,7 +60,12 @@ fn new_versions_of_a_workload_share_its_uses() {
     }
     assert_eq!(uses(&member, 0), ["shop 8080 3"]);
     let callee = saved(&member).into_calls(0).next().unwrap();
-    assert_eq!(callee.proxy.unwrap().labels["version"], "v3");
+    let labels = callee.proxy.unwrap().labels;
+    assert_eq!(
+        (labels.get("version"), labels["app"].as_str()),
+        (None, "web"),
+        "a canary's Service does not take the uses"
+    );
 }
 
 #[test]
