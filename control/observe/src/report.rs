@@ -15,7 +15,7 @@ use proto::{
     mesh::{Outcome, ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer},
     traffic_fields,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status, Streaming};
 use types::{DurationHistogram, SpiffeId, TrustDomain, names::service_of_host, pod::NODE_LABEL};
 
@@ -36,6 +36,9 @@ const COUNTS_MAX: u64 = 1 << 26;
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// How long the first report of a proxy waits for its xDS stream, and how often it looks for it.
+const XDS_STREAM_WAIT: Duration = Duration::from_secs(10);
+const XDS_STREAM_POLL: Duration = Duration::from_millis(200);
 
 impl Observer {
     /// Receives the reports of one proxy, until the proxy closes the stream or stops reporting.
@@ -51,8 +54,20 @@ impl Observer {
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
             let Some(report) = next? else { return Ok(()) };
+            if proxy.key.is_none() && !report.calls.is_empty() {
+                self.await_xds_stream(open.spiffe_id(), &report.node).await;
+            }
             proxy.receive(&open, report);
             sleep(REPORT_INTERVAL_MIN).await;
+        }
+    }
+
+    /// Waits for a limited time until a proxy's xDS stream has verified its properties. Its calls need those, and its
+    /// first report has all calls from the time without a connection.
+    async fn await_xds_stream(&self, identity: &SpiffeId, node: &str) {
+        let deadline = Instant::now() + XDS_STREAM_WAIT;
+        while self.connected.find(identity, node).is_none() && Instant::now() < deadline {
+            sleep(XDS_STREAM_POLL).await;
         }
     }
 }
