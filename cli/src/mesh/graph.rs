@@ -145,8 +145,13 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
         row.seconds = response.seconds;
         row.reply_sources.extend(edge.reply_sources.clone());
         // Only the destination's proxy knows the policy.
-        if !edge.reason.is_empty() && (edge.inbound || row.reason.is_empty()) {
-            row.reason.clone_from(&edge.reason);
+        let of_reply = |outcome: Outcome| edge.reply_reasons.get(&outcome.key());
+        let of_other_reply =
+            || [Outcome::ProviderFailed, Outcome::NoRoute, Outcome::Overloaded].into_iter().find_map(of_reply);
+        let of_failure = Some(&edge.reason).filter(|reason| !reason.is_empty());
+        let reason = of_reply(Outcome::Denied).or(of_failure).or_else(of_other_reply);
+        if let Some(reason) = reason.filter(|_| edge.inbound || row.reason.is_empty()) {
+            row.reason.clone_from(reason);
         }
     }
     rows

@@ -14,7 +14,10 @@ use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect,
 use resources::kinds::{api::ApiProduct, editor_grant::EditorGrant};
 use types::{SpiffeId, names::ClusterName};
 
-use self::limits::{Demands, timeout_effect};
+use self::{
+    limits::{Demands, timeout_effect},
+    unevaluated::UnevaluatedChange,
+};
 use crate::{
     endpoints::cluster_text,
     proxies::{Proxies, ProxyXds, display_name, identity},
@@ -45,7 +48,8 @@ pub fn plan(
     is_deadline_exceeded: &dyn Fn() -> bool,
 ) -> Impact {
     let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
-    let mut impact = replay_calls(&sides, reported, is_deadline_exceeded);
+    let unevaluated = unevaluated::changes(&before.snapshot, &after.snapshot);
+    let mut impact = replay_calls(&sides, &unevaluated, reported, is_deadline_exceeded);
     for proxy in &sides[0].connected {
         if is_deadline_exceeded() {
             impact.skipped_proxies += 1;
@@ -58,9 +62,14 @@ pub fn plan(
     impact
 }
 
-/// What a change that has already been made does to the calls to the service `host`. `None` if the deadline is exceeded.
+/// What a change that has already been made does to the calls to the service `host`. `None` if the deadline is
+/// exceeded.
+///
+/// Of some changes, such as that of a Secret, a plan knows only which proxies they reach. Such a change counts if
+/// `is_for_replies`. It can explain why that proxy rejects a call, but it is no evidence against an application.
 pub fn effects_on(
     host: &str,
+    is_for_replies: bool,
     [before, after]: [&CompiledMesh; 2],
     mut reported: Vec<ProxyCalls>,
     is_deadline_exceeded: &dyn Fn() -> bool,
@@ -78,18 +87,26 @@ pub fn effects_on(
         }
     }
     let sides = [before, after].map(|compiled| Proxies::new(compiled, &reported, &[]));
-    let Impact { calls, .. } = replay_calls(&sides, &reported, is_deadline_exceeded);
+    let mut unevaluated = unevaluated::changes(&before.snapshot, &after.snapshot);
+    for change in unevaluated.iter_mut().filter(|_| !is_for_replies) {
+        change.xds_types = &[];
+    }
+    let Impact { calls, .. } = replay_calls(&sides, &unevaluated, &reported, is_deadline_exceeded);
     let effects: BTreeSet<_> = calls.iter().map(AffectedCall::effect).collect();
     (!is_deadline_exceeded()).then(|| effects.into_iter().collect())
 }
 
 /// The impact on calls, without that on proxies.
-fn replay_calls(sides: &[Proxies<'_>; 2], reported: &[ProxyCalls], is_deadline_exceeded: &dyn Fn() -> bool) -> Impact {
+fn replay_calls(
+    sides: &[Proxies<'_>; 2],
+    unevaluated: &[UnevaluatedChange],
+    reported: &[ProxyCalls],
+    is_deadline_exceeded: &dyn Fn() -> bool,
+) -> Impact {
     let [before, after] = sides.each_ref().map(|side| side.compiled);
     let mut impact = Impact::default();
     let is_api_changed = api_differs(before, after);
     let proxies: Vec<_> = reported.iter().map(|one| Proxy::from(one.proxy.clone().unwrap_or_default())).collect();
-    let unevaluated = unevaluated::changes(&before.snapshot, &after.snapshot);
     let mut demands = Demands::default();
     let mut replays = Vec::new();
     for (proxy, ProxyCalls { calls, .. }) in proxies.iter().zip(reported) {

@@ -319,10 +319,10 @@ fn a_past_change_has_effects_only_on_the_service_whose_calls_it_changes() {
         (deny("*/sa/shop"), ORDERS, &[Effect::Denied]),
         (deny("*/sa/other"), ORDERS, &[]),
     ] {
-        let effects = effects_on(host, [&compile(""), &compile(&change)], reported(), &|| false);
+        let effects = effects_on(host, false, [&compile(""), &compile(&change)], reported(), &|| false);
         assert_eq!(effects.unwrap(), expected, "{change}");
     }
-    assert_eq!(effects_on(ORDERS, [&compile(""), &compile("")], reported(), &|| true), None);
+    assert_eq!(effects_on(ORDERS, false, [&compile(""), &compile("")], reported(), &|| true), None);
 }
 
 #[test]

@@ -99,11 +99,23 @@ pub(crate) fn remove_rejected_requests(traffic: &mut Traffic, count: u64) -> u64
             left -= take_from(statuses, status, left);
         }
     }
-    // Otherwise the histogram does not show which of its latencies are theirs.
+    forget_latencies_without_requests(traffic);
+    removed
+}
+
+/// As [`remove_rejected_requests`], for requests whose clients have left before a response.
+pub(crate) fn remove_abandoned_requests(traffic: &mut Traffic, count: u64) {
+    let removed = take_from(&mut traffic.outcomes, Outcome::ClientLeft.key(), count);
+    take_up_to(&mut traffic.no_response, removed);
+    take_from(&mut traffic.statuses, 0, removed);
+    forget_latencies_without_requests(traffic);
+}
+
+/// While other requests remain, the histogram does not show which latencies are those of the removed ones.
+fn forget_latencies_without_requests(traffic: &mut Traffic) {
     if requests(traffic) == 0 {
         traffic.latencies.clear();
     }
-    removed
 }
 
 /// As [`remove_rejected_requests`], for connections. A caller sees most rejections as resets.

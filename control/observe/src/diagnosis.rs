@@ -11,6 +11,7 @@ mod catalog;
 mod causes;
 mod health;
 mod incidents;
+mod lockouts;
 mod network;
 mod replies;
 mod source;
@@ -119,7 +120,7 @@ impl Diagnosis {
             let earlier: Vec<_> = baselines.iter().filter_map(|sums| Some(&sums.edges.get(key)?.traffic)).collect();
             let mut faults = replies::faults(key, now, baselines);
             let of_callee = HealthStatus::against(&edge.traffic, &earlier);
-            let status = explained(replies::health(&faults, &edge.traffic).or_worse(of_callee), &edge.reason);
+            let status = explained(replies::health(&faults, &edge.traffic).or_worse(of_callee), edge);
             // The edge to a gateway only repeats the edges from it.
             if !matches!(to, NodeKey::Gateway(_)) {
                 faults.outcomes.remove(&Outcome::ProviderFailed.key());
@@ -147,11 +148,11 @@ impl Diagnosis {
         for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !from.is_version()) {
             let status = &self.edges[&(from.clone(), to.clone())];
             let Some(node) = self.nodes.get_mut(to).filter(|_| status.is_unhealthy()) else { continue };
-            if !edge.reason.is_empty()
-                && node.symptom == status.symptom
+            if node.symptom == status.symptom
+                && !why(status.symptom, edge).is_empty()
                 && unexplained.remove(to) == Some(status.symptom)
             {
-                *node = explained(std::mem::take(node), &edge.reason);
+                *node = explained(std::mem::take(node), edge);
             }
             if is_significant(status, &edge.traffic) {
                 let status = HealthStatus { health: Health::Degraded, ..status.clone() };
@@ -232,12 +233,27 @@ fn is_significant(status: &HealthStatus, traffic: &Traffic) -> bool {
     }
 }
 
-/// Adds what a proxy reports about the last failure.
-fn explained(status: HealthStatus, details: &str) -> HealthStatus {
-    let why = in_words(details);
-    let applies =
-        matches!(status.symptom, Symptom::Errors | Symptom::Replies(Outcome::Denied | Outcome::ProviderFailed));
-    status.map_reason(|reason| if applies && !why.is_empty() { format!("{reason} ({why})") } else { reason })
+/// Adds what a proxy reports about the last call with the symptom.
+fn explained(status: HealthStatus, edge: &MergedEdge) -> HealthStatus {
+    let why = why(status.symptom, edge);
+    status.map_reason(|reason| if why.is_empty() { reason } else { format!("{reason} ({why})") })
+}
+
+/// Why the last call of an edge had a symptom, in words; empty if that is unknown.
+fn why(symptom: Symptom, edge: &MergedEdge) -> String {
+    let reason = |outcome: Outcome| edge.reply_reasons.get(&outcome.key()).map(|details| in_words(details));
+    let source = |outcome: Outcome| edge.reply_sources.get(&outcome.key()).map(|source| format!("by {source}"));
+    let why = match symptom {
+        Symptom::Errors => Some(in_words(&edge.reason)),
+        // The provider's resource is the name of the cause.
+        Symptom::Replies(outcome @ Outcome::ProviderFailed) => reason(outcome),
+        Symptom::Replies(outcome @ Outcome::Denied) => {
+            reason(outcome).filter(|words| !words.is_empty()).or_else(|| source(outcome))
+        }
+        Symptom::Replies(outcome) => source(outcome),
+        _ => None,
+    };
+    why.unwrap_or_default()
 }
 
 /// The text for a person in a failure's details. Envoy's response code details have the forms `some_code{some_text}`

@@ -7,9 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::mesh::{Edge, Outcome, Traffic, TrafficPeer, TrafficResponse};
 
 use crate::{
-    counts::{remove_rejected_connections, remove_rejected_requests, requests, take_from},
+    counts::{remove_abandoned_requests, remove_rejected_connections, remove_rejected_requests, requests, take_from},
     history::merge_steps,
 };
+
+/// One proxy may have reported this fraction more of the same connections than the other, as its denominator.
+const REPORT_SKEW: u64 = 4;
 
 /// The reports of all proxies, with each call in one edge.
 pub fn counted_once(reports: TrafficResponse) -> TrafficResponse {
@@ -42,6 +45,7 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
                 earlier.reason = std::mem::take(&mut later.reason);
             }
             earlier.reply_sources.append(&mut later.reply_sources);
+            earlier.reply_reasons.append(&mut later.reply_reasons);
             merge_steps(&mut earlier.steps, std::mem::take(&mut later.steps));
         }
         same
@@ -106,14 +110,18 @@ fn remove_signalled(sent: &mut Traffic, received: &mut Traffic) {
 }
 
 /// A TCP connection carries no signal, and Envoy and release 0.4.0 know none. Such a caller takes a rejection for the
-/// backend's 4xx or reset, and a closed port for a reset.
+/// backend's 4xx or reset, and a closed port for a reset. No caller gets a signal if it leaves before the response.
 fn correct_unsignalled(sent: &mut Traffic, received: &mut Traffic) {
     for outcome in [Outcome::Denied, Outcome::Unauthenticated, Outcome::Limited] {
         let count = received.count(outcome);
         let requests = remove_rejected_requests(sent, count);
-        let connections = remove_rejected_connections(sent, count - requests);
+        // The two proxies do not report at the same instant, so the caller may be ahead by some rejections.
+        let ahead = if count > requests { count / REPORT_SKEW + 1 } else { 0 };
+        let ahead = ahead.min(sent.count(Outcome::Reset).saturating_sub(count - requests));
+        let connections = remove_rejected_connections(sent, count - requests + ahead);
         take_from(&mut received.outcomes, outcome.key(), requests + connections);
     }
+    remove_abandoned_requests(sent, received.count(Outcome::ProviderFailed));
     let resets = sent.count(Outcome::Reset).min(sent.failed_connections);
     let refused = take_from(&mut received.outcomes, Outcome::ConnectRefused.key(), resets);
     take_from(&mut sent.outcomes, Outcome::Reset.key(), refused);
@@ -253,10 +261,19 @@ mod tests {
     }
 
     #[test]
+    fn a_client_that_leaves_while_the_callees_authorizer_hangs_says_nothing_about_the_backend() {
+        let left = with(Outcome::ClientLeft, 4, Traffic { no_response: 4, ..Traffic::default() });
+        let waited = with(Outcome::ProviderFailed, 4, Traffic::default());
+        assert_eq!(combined(left, waited.clone()), waited);
+    }
+
+    #[test]
     fn the_callees_proxy_says_why_it_has_reset_a_connection() {
         let failed = || Traffic { connections: 4, failed_connections: 4, ..Traffic::default() };
         let denied = with(Outcome::Denied, 4, Traffic::default());
         assert_eq!(combined(with(Outcome::Reset, 4, failed()), denied.clone()), denied);
+        let behind = with(Outcome::Limited, 3, Traffic::default());
+        assert_eq!(combined(with(Outcome::Reset, 4, failed()), behind.clone()), behind, "its report is not in yet");
         let refused = with(Outcome::ConnectRefused, 4, failed());
         assert_eq!(combined(with(Outcome::Reset, 4, failed()), refused.clone()), refused);
     }

@@ -196,14 +196,20 @@ impl ExplainService {
 
 impl Observer {
     /// Starts a plan that shows what a revision of the history does to the recent calls to `host`.
-    pub(crate) async fn plan_revision(&self, revision: i64, host: String) -> Option<PlannedEffects> {
+    /// [`explain::effects_on`] describes `is_for_replies`.
+    pub(crate) async fn plan_revision(
+        &self,
+        revision: i64,
+        host: String,
+        is_for_replies: bool,
+    ) -> Option<PlannedEffects> {
         let (after, before) = self.clients.mesh_api.without_revision(Revision::new(revision)?).await.ok()?;
         let seconds = u32::try_from(RAW_RETENTION).ok()?;
         let reported = self.with_calls_of_envoys(&after, self.all_calls(seconds).await.reported, seconds).await.ok()?;
         let deadline = Instant::now() + self.limits.plan_timeout;
         let plan = tokio::task::spawn_blocking(move || {
             let before = CompiledMesh::new(before, after.trust_domain(), None);
-            explain::effects_on(&host, [&before, &after], reported, &|| Instant::now() > deadline)
+            explain::effects_on(&host, is_for_replies, [&before, &after], reported, &|| Instant::now() > deadline)
         });
         Some(plan.map(|effects| effects.ok().flatten()).boxed().shared())
     }

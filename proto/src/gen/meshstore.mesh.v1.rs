@@ -4129,12 +4129,18 @@ pub struct Edge {
     /// Only with `by_route`: a route, or the path of a gRPC method.
     #[prost(string, tag = "10")]
     pub route: ::prost::alloc::string::String,
-    /// Why the last failed request or connection has failed, if a proxy knows that.
+    /// Why the last failed request or connection has failed, if a proxy knows that. A reply of the mesh is no failure.
     #[prost(string, tag = "11")]
     pub reason: ::prost::alloc::string::String,
     /// By `Outcome`: the resource that has last caused such a reply, as "KIND NAMESPACE/NAME", if one is known.
     #[prost(btree_map = "uint64, string", tag = "12")]
     pub reply_sources: ::prost::alloc::collections::BTreeMap<
+        u64,
+        ::prost::alloc::string::String,
+    >,
+    /// By `Outcome`: the reason for the last such reply.
+    #[prost(btree_map = "uint64, string", tag = "13")]
+    pub reply_reasons: ::prost::alloc::collections::BTreeMap<
         u64,
         ::prost::alloc::string::String,
     >,

@@ -68,6 +68,7 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.skip_debug([".meshstore.route.v1.Login", ".meshstore.route.v1.OidcClient"]);
     // Labels are shown in order.
     let builder = builder.btree_map("Problem.subject").btree_map("matchers").btree_map("Edge.reply_sources");
+    let builder = builder.btree_map("Edge.reply_reasons");
     // The error of the client holds one.
     let builder = builder.type_attribute(".meshstore.mesh.v1.Rejection", "#[derive(Eq)]");
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;

@@ -134,7 +134,8 @@ impl Replay {
         replay
     }
 
-    /// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the repair.
+    /// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the
+    /// repair.
     async fn assert_incident(mut self, traffic: &str, cause: &[&str], alert_name: &str) {
         self.play(traffic, 150).await;
         assert_eq!(self.alerts(), [(alert_name, true)]);
@@ -198,7 +199,7 @@ impl DiagnosisSource for Replay {
             if edge.traffic.as_ref().is_some_and(|traffic| traffic.count(Outcome::ProviderFailed) > 0) {
                 let (resource, details) = self.provider_failure;
                 edge.reply_sources.insert(Outcome::ProviderFailed.key(), resource.into());
-                edge.reason = details.into();
+                edge.reply_reasons.insert(Outcome::ProviderFailed.key(), details.into());
             }
         }
         Ok(TrafficResponse { reporting: reporting.collect(), ..response })

@@ -26,6 +26,8 @@ use crate::{
 const INCIDENTS_MAX: usize = 200;
 /// The incidents whose start is looked for, which takes a query each.
 const ONSET_QUERIES_MAX: usize = 3;
+/// How far back that query looks.
+const START_SECONDS_MAX: u64 = RAW_RETENTION - MINUTE;
 /// The items that an enumeration names.
 const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
@@ -185,7 +187,9 @@ impl<'a> CauseAnalysis<'a> {
                 let suspects = self.untimed_callees(node).map(|callees| format!(" ({callees})")).unwrap_or_default();
                 (format!("{name} hangs{place}{suspects}: {reason}"), "blocks")
             }
-            (Symptom::Replies(Outcome::Denied), _) => (format!("{name} denies calls: {reason}"), "affects"),
+            (Symptom::Replies(Outcome::Denied | Outcome::Unauthenticated), _) => {
+                (format!("{name} denies calls: {reason}"), "affects")
+            }
             _ => (format!("{name} is {}{place}: {reason}", status.health), "affects"),
         };
         let load = self.retry_load(node).unwrap_or_default();
@@ -289,31 +293,15 @@ async fn find_onset(
     cause: &RootCause,
     until: u64,
 ) -> Option<Onset> {
-    let symptom = cause.status.symptom;
-    let host = match cause.callee() {
-        NodeKey::External(host) => host.clone(),
-        callee => source.service_host(callee.service()?),
-    };
-    let seconds = RAW_RETENTION - MINUTE;
-    let request = ObserveRequest {
-        until: i64::try_from(until).ok()?,
-        seconds: u32::try_from(seconds).ok()?,
-        step_seconds: 1,
-        service: host.clone(),
-        ..ObserveRequest::default()
-    };
-    let step = query_range(&request, source.now()).step;
-    let edges = counted_once(source.reports(request).await.ok()?).edges;
-    let steps =
-        by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+    let (mut fault, steps) = find_start(source, cause.callee(), cause.status.symptom, until).await?;
     // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
-    if symptom == Symptom::Endpoints {
+    if fault.symptom == Symptom::Endpoints {
         steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
     }
-    let since = onset(symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
-    let steps = if symptom == Symptom::Hung { 2 } else { 1 };
-    let is_absent = symptom == Symptom::Endpoints || analysis.absence(cause).is_some();
-    let suspects = Fault { host, symptom, is_absent, step: since..since + steps * step }.suspects(source).await;
+    fault.is_absent = fault.symptom == Symptom::Endpoints || analysis.absence(cause).is_some();
+    let suspects = fault.suspects(source).await;
+    let since = fault.step.start;
+    let step = query_range(&start_query(until, String::new())?, source.now()).step;
     // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
     let from = if until >= since + 2 * step { since + step } else { since };
     let traffic = match until.next_multiple_of(step).saturating_sub(from) {
@@ -321,6 +309,35 @@ async fn find_onset(
         _ => None,
     };
     Some(Onset { since, suspects, traffic })
+}
+
+/// The query for the steps in which the start of a fault is looked for.
+fn start_query(until: u64, service: String) -> Option<ObserveRequest> {
+    let until = i64::try_from(until).ok()?;
+    let seconds = u32::try_from(START_SECONDS_MAX).ok()?;
+    Some(ObserveRequest { until, seconds, step_seconds: 1, service, ..ObserveRequest::default() })
+}
+
+/// When the calls to `callee` began to show a symptom, and those calls by the start of their step. `None` if that was
+/// too long before `until`.
+pub(super) async fn find_start(
+    source: &impl DiagnosisSource,
+    callee: &NodeKey,
+    symptom: Symptom,
+    until: u64,
+) -> Option<(Fault, BTreeMap<u64, Traffic>)> {
+    let host = match callee {
+        NodeKey::External(host) => host.clone(),
+        callee => source.service_host(callee.service()?),
+    };
+    let request = start_query(until, host.clone())?;
+    let step = query_range(&request, source.now()).step;
+    let edges = counted_once(source.reports(request).await.ok()?).edges;
+    let steps =
+        by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+    let since = onset(symptom, &steps).filter(|since| since + START_SECONDS_MAX > until + MINUTE)?;
+    let length = if symptom == Symptom::Hung { 2 * step } else { step };
+    Some((Fault { host, symptom, is_absent: false, step: since..since + length }, steps))
 }
 
 #[cfg(test)]
@@ -485,13 +502,24 @@ mod tests {
     #[test]
     fn a_policy_that_denies_one_small_caller_is_the_cause() {
         let denied = Traffic { outcomes: [(Outcome::Denied.key(), 100)].into(), ..Traffic::default() };
-        let denied = Edge { reason: "no ALLOW rule matches".into(), ..edge("payments", "fraud", denied) };
+        let denied = Edge {
+            reply_reasons: [(Outcome::Denied.key(), "no ALLOW rule matches".into())].into(),
+            ..edge("payments", "fraud", denied)
+        };
         assert_eq!(
             summaries(&[chain(&traffic(&[(100, 100, 10)])), vec![denied]].concat()),
             [
                 "fraud denies calls: from payments, 100 % of the calls are denied (no ALLOW rule matches); it affects payments, checkout and web."
             ]
         );
+    }
+
+    #[test]
+    fn one_denial_is_not_the_reason_for_an_applications_errors() {
+        let mut failing = edge("", "web", traffic(&[(100, 100, 10)]));
+        failing.traffic.get_or_insert_default().add_outcome(Outcome::Denied, 1);
+        failing.reply_reasons.insert(Outcome::Denied.key(), "denied by AuthorizationPolicy default/no-admin".into());
+        assert_eq!(summaries(&[failing]), ["web is failing: 100 % of the requests fail."]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Tells which replies of the mesh are faults.
 //!
-//! - A rate limit, a login, a redirect and a direct response do their job. They are never a fault.
+//! - A rate limit, a redirect and a direct response do their job. They are never a fault.
 //! - A failing provider, an open circuit breaker and an overloaded proxy always are.
-//! - A denial, a missing route and an injected abort are faults if they keep calls from a service that should get them.
+//! - A denial, a failed authentication, a missing route and an injected abort are faults if they keep calls from a
+//!   service that should get them.
 
 use std::sync::Arc;
 
@@ -16,15 +17,14 @@ use super::{
 use crate::counts::{percent, requests};
 
 /// The replies that can be faults, and what they do to calls. Of equally bad ones, the first counts.
-const FAULTS: [(Outcome, &str); 5] = [
+const FAULTS: [(Outcome, &str); 6] = [
     (Outcome::ProviderFailed, "calls cannot be checked"),
     (Outcome::Denied, "calls are denied"),
+    (Outcome::Unauthenticated, "calls lack a credential that is accepted"),
     (Outcome::NoRoute, "calls have no route, or one to a missing service or subset"),
     (Outcome::Overloaded, "calls are rejected by a circuit breaker or an overloaded proxy"),
     (Outcome::Aborted, "calls are aborted by fault injection"),
 ];
-/// New replies replace lost calls if their numbers differ by at most this factor. Clients may retry, or give up.
-const REPLACED_FACTOR_MAX: u64 = 3;
 
 /// The requests that the proxies have let pass, and the connections that have reached the application.
 pub(super) fn passed(traffic: &Traffic) -> u64 {
@@ -35,7 +35,8 @@ pub(super) fn passed(traffic: &Traffic) -> u64 {
 pub(super) fn health(faults: &Traffic, traffic: &Traffic) -> HealthStatus {
     let statuses = FAULTS.into_iter().filter_map(|(outcome, what)| {
         let count = faults.count(outcome);
-        let is_4xx = matches!(outcome, Outcome::Denied | Outcome::NoRoute) && requests(traffic) > 0;
+        let is_4xx =
+            matches!(outcome, Outcome::Denied | Outcome::Unauthenticated | Outcome::NoRoute) && requests(traffic) > 0;
         let thresholds = if is_4xx { CLIENT_ERRORS } else { ERRORS };
         HealthStatus::of_share(count, count + passed(traffic), thresholds, Symptom::Replies(outcome), what)
     });
@@ -45,15 +46,15 @@ pub(super) fn health(faults: &Traffic, traffic: &Traffic) -> HealthStatus {
 /// The replies on an edge of `now` that are faults.
 pub(super) fn faults(key: &(NodeKey, NodeKey), now: &TrafficSums, baselines: &[Arc<TrafficSums>]) -> Traffic {
     let traffic = &now.edges[key].traffic;
-    let earlier = || baselines.iter().filter_map(|sums| Some((&sums.edges.get(key)?.traffic, sums.seconds)));
-    let is_fault = |outcome: Outcome| match (outcome, key) {
-        (Outcome::ProviderFailed | Outcome::Overloaded, _) => true,
-        (Outcome::NoRoute, (NodeKey::Client, _) | (NodeKey::Gateway(_), NodeKey::External(_)))
-        | (Outcome::Denied | Outcome::Aborted, (NodeKey::Client | NodeKey::Gateway(_), _)) => {
-            earlier().any(|before| replaces_calls(outcome, (traffic, now.seconds), before))
+    // The oldest baseline is the last one to include an incident.
+    let usual = baselines.iter().rev().find_map(|sums| sums.edges.get(key));
+    let (from, to) = key;
+    let is_fault = |outcome: Outcome| match outcome {
+        Outcome::ProviderFailed | Outcome::Overloaded => true,
+        _ if needs_lockout(outcome, (from, to)) => {
+            now.lockouts.contains(&(from.clone().without_version(), to.clone().without_version(), outcome))
         }
-        // The oldest baseline is the last one to include an incident.
-        _ => is_unusual(outcome, traffic, earlier().next_back().map_or(&Traffic::default(), |(before, _)| before)),
+        _ => is_unusual(outcome, traffic, usual.map_or(&Traffic::default(), |edge| &edge.traffic)),
     };
     let mut faults = Traffic::default();
     for (outcome, _) in FAULTS {
@@ -64,17 +65,15 @@ pub(super) fn faults(key: &(NodeKey, NodeKey), now: &TrafficSums, baselines: &[A
     faults
 }
 
-/// Any client outside the mesh can cause a denial. So there, replies count only if about as many calls no longer pass.
-/// Each traffic comes with the seconds of its time range.
-fn replaces_calls(
-    outcome: Outcome,
-    (now, seconds): (&Traffic, u64),
-    (before, seconds_before): (&Traffic, u64),
-) -> bool {
-    let expected = |count: u64| count.saturating_mul(seconds) / seconds_before.max(1);
-    let new = now.count(outcome).saturating_sub(expected(before.count(outcome)));
-    let lost = expected(passed(before)).saturating_sub(passed(now));
-    new.min(lost) >= REPEATED_MIN.max(new.max(lost) / REPLACED_FACTOR_MAX)
+/// Whether a reply on an edge is a fault only if it has replaced calls that used to pass. Any client outside the mesh
+/// can cause a denial, and a missing credential is normal for all callers.
+pub(super) fn needs_lockout(outcome: Outcome, edge: (&NodeKey, &NodeKey)) -> bool {
+    matches!(
+        (outcome, edge),
+        (Outcome::Unauthenticated, _)
+            | (Outcome::NoRoute, (NodeKey::Client, _) | (NodeKey::Gateway(_), NodeKey::External(_)))
+            | (Outcome::Denied | Outcome::Aborted, (NodeKey::Client | NodeKey::Gateway(_), _))
+    )
 }
 
 /// Whether a workload gets a reply for most of its calls, or twice as often as usual. Until a call has passed, a few
@@ -104,19 +103,6 @@ mod tests {
             ("an experiment", calls(0, 2), calls(0, 0), false),
         ] {
             assert_eq!(is_unusual(Outcome::Denied, &now, &usual), is_fault, "{name}");
-        }
-    }
-
-    #[test]
-    fn denials_of_clients_are_a_fault_if_they_replace_calls() {
-        let before = calls(300, 30);
-        for (name, now, is_fault) in [
-            ("all are denied", calls(0, 110), true),
-            ("one path is denied", calls(70, 40), true),
-            ("a scanner", calls(95, 5000), false),
-            ("the users have left", calls(0, 10), false),
-        ] {
-            assert_eq!(replaces_calls(Outcome::Denied, (&now, 60), (&before, 180)), is_fault, "{name}");
         }
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct RevisionQuery {
     pub(crate) resources: usize,
     /// The host name of the service.
     pub(crate) host: String,
+    /// Whether the fault is in the replies of a proxy, and not in the responses of the application.
+    pub(crate) is_for_replies: bool,
 }
 
 /// The input of `diagnose`.

@@ -18,6 +18,8 @@ pub struct TrafficSums {
     pub instances: BTreeMap<(NodeKey, String), Traffic>,
     /// The length of the time range; 0 if it is unknown.
     pub(super) seconds: u64,
+    /// The edges between services on which these replies have replaced calls that used to pass.
+    pub(super) lockouts: BTreeSet<(NodeKey, NodeKey, Outcome)>,
 }
 
 impl TrafficSums {
@@ -63,10 +65,12 @@ impl TrafficSums {
 pub struct MergedEdge {
     /// The sum of the counters.
     pub traffic: Traffic,
-    /// Why a request has failed. That of a destination's proxy takes precedence, which alone knows the policy.
+    /// Why a request has failed.
     pub(crate) reason: String,
     /// By outcome: a resource that has caused such a reply.
     pub reply_sources: BTreeMap<u64, String>,
+    /// By outcome: the reason for such a reply.
+    pub(super) reply_reasons: BTreeMap<u64, String>,
     mutual_tls: bool,
     plaintext: bool,
 }
@@ -74,10 +78,11 @@ pub struct MergedEdge {
 impl MergedEdge {
     fn add(&mut self, edge: &Edge) {
         let traffic = edge.traffic.clone().unwrap_or_default();
-        if !edge.reason.is_empty() && (edge.inbound || self.reason.is_empty()) {
+        if self.reason.is_empty() {
             self.reason.clone_from(&edge.reason);
         }
         self.reply_sources.extend(edge.reply_sources.clone());
+        self.reply_reasons.extend(edge.reply_reasons.clone());
         self.mutual_tls |= edge.mutual_tls;
         self.plaintext |= !edge.mutual_tls && has_answers(&traffic);
         self.traffic.add(&traffic);
@@ -85,11 +90,11 @@ impl MergedEdge {
 
     /// Adds the traffic of another edge, as when their nodes are merged.
     pub fn merge(&mut self, other: &Self) {
-        let has_denials = other.traffic.count(Outcome::Denied) > 0;
-        if !other.reason.is_empty() && (has_denials || self.reason.is_empty()) {
+        if self.reason.is_empty() {
             self.reason.clone_from(&other.reason);
         }
         self.reply_sources.extend(other.reply_sources.clone());
+        self.reply_reasons.extend(other.reply_reasons.clone());
         self.mutual_tls |= other.mutual_tls;
         self.plaintext |= other.plaintext;
         self.traffic.add(&other.traffic);

@@ -53,9 +53,10 @@ impl Fault {
                 candidates.push((entry, in_effect));
             }
         }
+        let is_for_replies = matches!(self.symptom, Symptom::Replies(_));
         let mut changes = Vec::new();
         for (entry, resources) in candidates.into_iter().take(PLANS_MAX) {
-            let query = RevisionQuery { revision: entry.revision, resources, host: self.host.clone() };
+            let query = RevisionQuery { revision: entry.revision, resources, host: self.host.clone(), is_for_replies };
             if source.effects(query).await?.into_iter().any(|effect| self.can_follow_from(effect)) {
                 changes.push((entry.revision, entry.time));
                 if entry.time < start.start {
@@ -72,7 +73,10 @@ impl Fault {
             // Neither a route nor a policy stops an application, or drops its packets.
             _ if self.is_absent => false,
             Effect::Denied => matches!(self.symptom, Symptom::Replies(_)),
-            Effect::Rerouted => !matches!(self.symptom, Symptom::Replies(Outcome::Denied | Outcome::ProviderFailed)),
+            Effect::Rerouted => !matches!(
+                self.symptom,
+                Symptom::Replies(Outcome::Denied | Outcome::Unauthenticated | Outcome::ProviderFailed)
+            ),
             Effect::NotEvaluated => true,
         }
     }
@@ -99,7 +103,7 @@ pub(super) struct Suspects {
     /// At least one, in ascending order.
     revisions: Vec<i64>,
     /// The longest time that can lie between one of them and the start, in seconds.
-    distance: u64,
+    pub(super) distance: u64,
     /// Whether all of them certainly precede the start.
     precede: bool,
 }

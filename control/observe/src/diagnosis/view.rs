@@ -19,6 +19,7 @@ use super::{
     causes::CauseAnalysis,
     health::HealthStatus,
     incidents::add_incidents,
+    lockouts,
     network::Timings,
     source::{BaselineCache, DiagnosisSource, RevisionQuery, TimeRange, baselines},
     sums::{TrafficSums, merged_edges},
@@ -171,7 +172,7 @@ impl DiagnosisSource for Observer {
     }
 
     async fn effects(&self, query: RevisionQuery) -> Option<Vec<Effect>> {
-        let start = Box::pin(self.plan_revision(query.revision, query.host.clone()));
+        let start = Box::pin(self.plan_revision(query.revision, query.host.clone(), query.is_for_replies));
         // The plan of a large mesh may outlast this view. A later view then finds its result in the cache.
         self.if_store_responds(async { self.views.plans.get(query, start).await.ok()??.await }).await?
     }
@@ -200,6 +201,7 @@ pub(crate) async fn diagnose(
     let now = source.now().as_secs();
     let until = if is_live { now } else { until.min(now) };
     let baselines = baselines(source, catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
+    sums.lockouts = Box::pin(lockouts::find(source, &sums, &baselines, until)).await;
     let diagnosis = Diagnosis::new(catalog, &sums, &baselines, objectives);
     let analysis =
         CauseAnalysis { catalog, diagnosis: &diagnosis, sums: &sums, baselines: &baselines, timings: &timings };

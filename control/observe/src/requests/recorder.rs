@@ -14,8 +14,7 @@ use control::Caller;
 use control::OpenStream;
 use prost::Message;
 use proto::mesh::{
-    AccessLogEntry, Edge, ObserveRequest, Outcome, RecordedRequestsRequest, Traffic, TrafficPeer,
-    observe_client::ObserveClient,
+    AccessLogEntry, Edge, ObserveRequest, RecordedRequestsRequest, Traffic, TrafficPeer, observe_client::ObserveClient,
 };
 use tonic::Status;
 use types::SpiffeId;
@@ -184,8 +183,7 @@ impl FlightRecorder {
         self.reporters.values().flat_map(|reporter| &reporter.edges)
     }
 
-    /// Gives each edge the sources of its replies, and the reason of its last failure in a time range. That of a denial
-    /// is preferred.
+    /// Gives each edge the sources and reasons of its replies, and the reason of its last failure in a time range.
     pub(crate) fn add_reasons(&self, edges: &mut [Edge], range: QueryRange) {
         let has_failed = |traffic: &Traffic| failures(traffic) + traffic.failed_connections > 0;
         let needs_reason = |traffic: &Traffic| has_failed(traffic) || traffic.replies() > 0;
@@ -209,12 +207,10 @@ impl FlightRecorder {
             let named = counted().filter(|request| !request.denial_source.is_empty());
             edge.reply_sources =
                 named.map(|request| (request.outcome().key(), request.denial_source.clone())).collect();
-            // A limit, a login or a redirect that does its job is no failure.
-            let failed = counted().filter(|request| {
-                !matches!(request.outcome(), Outcome::Limited | Outcome::Unauthenticated | Outcome::Redirected)
-            });
-            let last = failed.max_by_key(|request| (request.is_denied(), !request.outcome().is_reply()));
-            edge.reason = last.and_then(reason).unwrap_or_default();
+            let (replies, failed): (Vec<_>, Vec<_>) = counted().partition(|request| request.outcome().is_reply());
+            let with_reason = |request: &AccessLogEntry| Some((request.outcome().key(), reason(request)?));
+            edge.reply_reasons = replies.into_iter().filter_map(with_reason).collect();
+            edge.reason = failed.last().copied().and_then(reason).unwrap_or_default();
         }
     }
 
@@ -312,6 +308,8 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
+    use proto::mesh::Outcome;
+
     use super::*;
 
     const NOW: Duration = Duration::from_hours(100);
@@ -390,7 +388,8 @@ mod tests {
         let traffic = Some(Traffic { outcomes: [(Outcome::Denied.key(), 1)].into(), ..Traffic::default() });
         let mut edges = [Edge { inbound: true, destination: denied.destination, traffic, ..Edge::default() }];
         recorder.add_reasons(&mut edges, QueryRange { from: NOW.as_secs() - 60, until: NOW, step: 0 });
-        assert_eq!(edges[0].reason, "denied by AuthorizationPolicy bank/no-shop");
+        assert_eq!(edges[0].reply_reasons[&Outcome::Denied.key()], "denied by AuthorizationPolicy bank/no-shop");
+        assert_eq!(edges[0].reason, "");
     }
 
     #[test]

@@ -113,6 +113,28 @@ async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
 }
 
 #[tokio::test]
+async fn a_password_that_locks_all_clients_out_is_an_incident() {
+    let mut mesh = gitea().await;
+    mesh.change(33, "RouteSettings", "gitea", Some(Effect::Denied));
+    mesh.play(&at_the_gateway("outbound plaintext edge - gitea.svc unauthenticated=30"), 100).await;
+    mesh.assert_cause("gitea denies calls: 100 % of the calls lack a credential", Some(33));
+}
+
+#[tokio::test]
+async fn a_denial_of_all_clients_stays_an_incident_if_they_retry() {
+    let mut mesh = gitea().await;
+    mesh.play(&at_the_gateway("outbound plaintext edge - gitea.svc denied=300"), 150).await;
+    mesh.assert_cause("gitea denies calls", None);
+}
+
+#[tokio::test]
+async fn a_scanner_in_an_idle_minute_is_no_problem() {
+    let mut mesh = gitea().await;
+    mesh.play("", 60).await;
+    mesh.assert_no_problem(&at_the_gateway("outbound plaintext edge - gitea.svc denied=50"), 30).await;
+}
+
+#[tokio::test]
 async fn a_denied_database_comes_before_the_application_that_fails_with_it() {
     let mut mesh = gitea().await;
     mesh.change(33, "AuthorizationPolicy", "postgres", Some(Effect::Denied));
