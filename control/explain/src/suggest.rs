@@ -113,11 +113,12 @@ pub fn used_port(proxy: &Proxy, call: &ReportedCall) -> Option<u16> {
     }
 }
 
-/// What the proxies have in common that get the same policy. A new version or instance of a workload has the same key.
-pub fn callee_key(compiled: &CompiledMesh, proxy: &Proxy) -> String {
+/// What the proxies have in common that get the same policy, and the selector of that policy. A new version or instance
+/// of a workload has the same key.
+pub fn callee_key(compiled: &CompiledMesh, proxy: &Proxy) -> (String, Labels) {
     let services: BTreeSet<_> = compiled.hosts_of(proxy).iter().map(|host| host.id().name.clone()).collect();
-    let name = selector(compiled, proxy, "").map_or_else(|| display_name(proxy), |(name, _)| name);
-    json!([proxy.namespace, proxy.service_account, name, services]).to_string()
+    let (name, selector) = selector(compiled, proxy, "").unwrap_or_else(|| (display_name(proxy), Labels::new()));
+    (json!([proxy.namespace, proxy.service_account, name, services]).to_string(), selector)
 }
 
 /// The name and the selector of a proxy's policy. They come from its verified labels, never from its report.

@@ -23,16 +23,30 @@ pub(crate) const PAUSE_SECONDS_MAX: u64 = 5 * MINUTE;
 /// The table, as members store and exchange it. Times are seconds of Unix time.
 #[derive(Clone, Message)]
 pub(crate) struct UseTable {
-    /// By [`explain::callee_key`]. Each has its uses by principal and port. Its proxy is the one that was called last,
-    /// with only the labels that all called proxies share. So a later Service cannot select just some of them.
+    /// By [`explain::callee_key`].
     #[prost(btree_map = "string, message", tag = "1")]
-    callees: BTreeMap<String, ProxyCalls>,
+    callees: BTreeMap<String, Callee>,
     /// The oldest first, with a gap between each two.
     #[prost(message, repeated, tag = "2")]
     periods: Vec<Period>,
     /// By namespace: the last use that did not fit.
     #[prost(btree_map = "string, uint64", tag = "3")]
     dropped: BTreeMap<String, u64>,
+}
+
+/// The proxies that get the same policy.
+#[derive(Clone, PartialEq, Message)]
+struct Callee {
+    /// The proxy that was called last, with only the labels that all called proxies share. So a later Service for a
+    /// canary cannot take over the uses of the other versions.
+    #[prost(message, optional, tag = "1")]
+    proxy: Option<ProxyProperties>,
+    /// Sorted by principal and port.
+    #[prost(message, repeated, tag = "2")]
+    calls: Vec<ReportedCall>,
+    /// The selector at the last use. After a blue-green switch, the earlier proxies do not share these labels.
+    #[prost(btree_map = "string, string", tag = "3")]
+    selector: BTreeMap<String, String>,
 }
 
 /// A time in which some member has received reports.
@@ -71,9 +85,10 @@ impl LastUses {
             let principal = call.principal.clone();
             Some(ReportedCall { inbound: true, principal, port, last_seen: now, ..ReportedCall::default() })
         };
-        let uses: Vec<_> = calls.iter().filter_map(to_use).collect();
-        if !uses.is_empty() {
-            self.add(&explain::callee_key(compiled, proxy), proxy.into(), uses);
+        let calls: Vec<_> = calls.iter().filter_map(to_use).collect();
+        if !calls.is_empty() {
+            let (key, selector) = explain::callee_key(compiled, proxy);
+            self.add(&key, Callee { proxy: Some(proxy.into()), calls, selector });
         }
     }
 
@@ -85,8 +100,8 @@ impl LastUses {
     /// Adds the table of a file or of another member.
     pub(crate) fn merge(&mut self, other: UseTable) {
         self.add_periods(other.periods);
-        for (key, ProxyCalls { proxy, calls, .. }) in other.callees {
-            self.add(&key, proxy.unwrap_or_default(), calls);
+        for (key, callee) in other.callees {
+            self.add(&key, callee);
         }
         for (namespace, time) in other.dropped {
             let dropped = self.table.dropped.entry(namespace).or_default();
@@ -94,7 +109,8 @@ impl LastUses {
         }
     }
 
-    fn add(&mut self, key: &str, proxy: ProxyProperties, uses: Vec<ReportedCall>) {
+    fn add(&mut self, key: &str, Callee { proxy, calls: uses, selector }: Callee) {
+        let proxy = proxy.unwrap_or_default();
         let size = self.sizes.entry((proxy.namespace.clone(), proxy.service_account.clone())).or_default();
         let callee = self.table.callees.entry(key.to_owned()).or_default();
         let last = |calls: &[ReportedCall]| calls.iter().map(|call| call.last_seen).max();
@@ -124,6 +140,9 @@ impl LastUses {
         let (mut newest, other) = if is_newer { (proxy, earlier) } else { (earlier, proxy) };
         newest.labels.retain(|name, value| other.labels.get(name) == Some(value));
         callee.proxy = Some(newest);
+        if is_newer {
+            callee.selector = selector;
+        }
     }
 
     fn add_periods(&mut self, more: impl IntoIterator<Item = Period>) {
@@ -174,9 +193,10 @@ impl UseTable {
 
     /// The uses since `from`, as calls without details.
     pub(crate) fn into_calls(self, from: u64) -> impl Iterator<Item = ProxyCalls> {
-        self.callees.into_values().map(move |mut callee| {
-            callee.calls.retain(|call| call.last_seen >= from);
-            callee
+        self.callees.into_values().map(move |Callee { mut proxy, mut calls, selector }| {
+            proxy.get_or_insert_default().labels.extend(selector);
+            calls.retain(|call| call.last_seen >= from);
+            ProxyCalls { proxy, calls, ..ProxyCalls::default() }
         })
     }
 }

@@ -8,9 +8,14 @@ use crate::history::{HOUR, file};
 const DAY: u64 = 24 * HOUR;
 
 fn compiled() -> CompiledMesh {
+    selecting("web")
+}
+
+/// A mesh whose Service `web` selects this value of the label `app`.
+fn selecting(app: &str) -> CompiledMesh {
     let service =
-        "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}";
-    CompiledMesh::new(mesh(service), &trust_domain(), None)
+        "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: APP}, ports: [{port: 80}]}}";
+    CompiledMesh::new(mesh(&service.replace("APP", app)), &trust_domain(), None)
 }
 
 fn call(principal: &str) -> ReportedCall {
@@ -47,6 +52,22 @@ fn only_accepted_inbound_calls_are_uses() {
     member.record(&compiled(), &sidecar("web"), &calls, 5);
     member.record(&compiled(), &sidecar("web"), &[ReportedCall { rejected: true, ..call("shop") }], 9);
     assert_eq!(uses(&member, 0), ["shop 8080 5"]);
+}
+
+#[test]
+fn the_uses_of_a_service_follow_its_selector() {
+    let [mut member, other] = [("blue", "nightly", 1), ("green", "shop", 2)].map(|(app, caller, time)| {
+        let mut proxy = sidecar("web");
+        proxy.labels.insert("app".to_owned(), app.to_owned());
+        let mut member = LastUses::new(10, 10);
+        member.record(&selecting(app), &proxy, &[call(caller)], time);
+        member
+    });
+    let outdated = saved(&member);
+    member.merge(saved(&other));
+    member.merge(outdated);
+    let callee = saved(&member).into_calls(0).next().unwrap();
+    assert_eq!((callee.proxy.unwrap().labels["app"].as_str(), callee.calls.len()), ("green", 2));
 }
 
 #[test]
