@@ -65,7 +65,11 @@ impl LoginError {
 
     /// Whether the provider or the settings of this client are at fault, so that no user can cause or avoid it.
     pub fn is_of_provider(&self) -> bool {
-        matches!(self, Self::NoToken(_) | Self::IdToken(_) | Self::Unavailable(_)) && !self.is_outdated_callback()
+        match self {
+            // A forged callback causes these two codes.
+            Self::NoToken(code) => code != "invalid_grant" && code != "invalid_request",
+            _ => matches!(self, Self::IdToken(_) | Self::Unavailable(_)),
+        }
     }
 
     /// The status of the response that reports it.
@@ -96,6 +100,7 @@ mod tests {
     fn a_wrong_client_secret_is_a_fault_of_the_provider_and_a_forged_redirect_is_not() {
         assert!(LoginError::NoToken("invalid_client".to_owned()).is_of_provider());
         assert!(!LoginError::NoToken("invalid_grant".to_owned()).is_of_provider());
+        assert!(!LoginError::NoToken("invalid_request".to_owned()).is_of_provider());
         assert!(!LoginError::Refused("invalid_client".to_owned()).is_of_provider());
     }
 }
