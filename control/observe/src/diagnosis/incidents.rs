@@ -1,6 +1,6 @@
 //! Describes each root cause as an incident: in a sentence, with its start and the change that preceded it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use control::Namespaces;
 use futures_util::future::join_all;
@@ -27,7 +27,7 @@ const INCIDENTS_MAX: usize = 200;
 /// The incidents whose start is looked for, which takes a query each.
 const ONSET_QUERIES_MAX: usize = 3;
 /// How far back that query looks.
-const START_SECONDS_MAX: u64 = RAW_RETENTION - MINUTE;
+pub(super) const START_SECONDS_MAX: u64 = RAW_RETENTION - MINUTE;
 /// The items that an enumeration names.
 const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
@@ -293,7 +293,8 @@ async fn find_onset(
     cause: &RootCause,
     until: u64,
 ) -> Option<Onset> {
-    let (mut fault, steps) = find_start(source, cause.callee(), cause.status.symptom, until).await?;
+    let searched = until.saturating_sub(START_SECONDS_MAX)..until;
+    let (mut fault, steps) = find_start(source, cause.callee(), cause.status.symptom, &searched).await?;
     // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
     if fault.symptom == Symptom::Endpoints {
         steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
@@ -301,7 +302,7 @@ async fn find_onset(
     fault.is_absent = fault.symptom == Symptom::Endpoints || analysis.absence(cause).is_some();
     let suspects = fault.suspects(source).await;
     let since = fault.step.start;
-    let step = query_range(&start_query(until, String::new())?, source.now()).step;
+    let step = query_range(&start_query(&searched, String::new())?, source.now()).step;
     // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
     let from = if until >= since + 2 * step { since + step } else { since };
     let traffic = match until.next_multiple_of(step).saturating_sub(from) {
@@ -312,30 +313,30 @@ async fn find_onset(
 }
 
 /// The query for the steps in which the start of a fault is looked for.
-fn start_query(until: u64, service: String) -> Option<ObserveRequest> {
-    let until = i64::try_from(until).ok()?;
-    let seconds = u32::try_from(START_SECONDS_MAX).ok()?;
+fn start_query(searched: &Range<u64>, service: String) -> Option<ObserveRequest> {
+    let until = i64::try_from(searched.end).ok()?;
+    let seconds = u32::try_from(searched.end - searched.start).ok()?;
     Some(ObserveRequest { until, seconds, step_seconds: 1, service, ..ObserveRequest::default() })
 }
 
 /// When the calls to `callee` began to show a symptom, and those calls by the start of their step. `None` if that was
-/// too long before `until`.
+/// before `searched`, which is in seconds of Unix time.
 pub(super) async fn find_start(
     source: &impl DiagnosisSource,
     callee: &NodeKey,
     symptom: Symptom,
-    until: u64,
+    searched: &Range<u64>,
 ) -> Option<(Fault, BTreeMap<u64, Traffic>)> {
     let host = match callee {
         NodeKey::External(host) => host.clone(),
         callee => source.service_host(callee.service()?),
     };
-    let request = start_query(until, host.clone())?;
+    let request = start_query(searched, host.clone())?;
     let step = query_range(&request, source.now()).step;
     let edges = counted_once(source.reports(request).await.ok()?).edges;
     let steps =
         by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
-    let since = onset(symptom, &steps).filter(|since| since + START_SECONDS_MAX > until + MINUTE)?;
+    let since = onset(symptom, &steps).filter(|since| *since > searched.start + MINUTE)?;
     let length = if symptom == Symptom::Hung { 2 * step } else { step };
     Some((Fault { host, symptom, is_absent: false, step: since..since + length }, steps))
 }

@@ -116,8 +116,24 @@ async fn a_policy_that_denies_the_clients_of_a_gateway_is_an_incident() {
 async fn a_password_that_locks_all_clients_out_is_an_incident() {
     let mut mesh = gitea().await;
     mesh.change(33, "RouteSettings", "gitea", Some(Effect::Denied));
-    mesh.play(&at_the_gateway("outbound plaintext edge - gitea.svc unauthenticated=30"), 100).await;
+    let locked_out = at_the_gateway("outbound plaintext edge - gitea.svc unauthenticated=30");
+    mesh.play(&locked_out, 100).await;
     mesh.assert_cause("gitea denies calls: 100 % of the calls lack a credential", Some(33));
+
+    // The lockout outlasts the finest steps of the history.
+    super::steps(&locked_out, 900).for_each(|step| mesh.receive(step));
+    mesh.evaluate().await;
+    mesh.assert_cause("gitea denies calls", None);
+}
+
+#[tokio::test]
+async fn a_policy_that_denies_some_clients_is_an_incident_if_they_retry() {
+    let mut mesh = gitea().await;
+    mesh.change(33, "AuthorizationPolicy", "gitea", Some(Effect::Denied));
+    let edges = "outbound mtls edge gitea-1 gitea.svc succeeded=7 client_errors=7
+                 outbound plaintext edge - gitea.svc denied=300";
+    mesh.play(&at_the_gateway(edges), 100).await;
+    mesh.assert_cause("gitea denies calls", Some(33));
 }
 
 #[tokio::test]
