@@ -8,7 +8,7 @@ mod tls;
 use std::{future::poll_fn, time::Duration};
 
 use bytes::Bytes;
-use harness::{Server, free_port};
+use harness::{Server, free_port, listening};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -399,6 +399,7 @@ async fn http_and_metrics_can_have_separate_ports() {
     let probe_url = format!("http://{probe_port}");
     let flags = ["--listen-client-http-urls", &http_url, "--listen-metrics-urls", &probe_url];
     let server = Server::start_with(&flags).await;
+    tokio::join!(listening(http_port), listening(probe_port));
     let http = HttpClient::new(http_port.to_string());
     let probes = HttpClient::new(probe_port.to_string());
     assert_eq!(http.post("/v3/kv/put", r#"{"key":"Zm9v"}"#).await.status, 200);
