@@ -16,15 +16,22 @@ spec:
   window: 7d
 ";
 
+/// A route to a subset without endpoints. An injected abort would be a reply of the mesh, which no SLO counts.
 const FAILING_ROUTE: &str = "
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: ratings, namespace: default}
+spec:
+  host: ratings
+  subsets: [{name: absent, labels: {version: absent}}]
+---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: ratings, namespace: default}
 spec:
   hosts: [ratings]
   http:
-  - fault: {abort: {httpStatus: 500, percentage: {value: 100}}}
-    route: [{destination: {host: ratings}}]
+  - route: [{destination: {host: ratings, subset: absent}}]
 ";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +46,7 @@ async fn failing_requests_burn_the_error_budget_and_the_history_is_deleted_with_
     assert_eq!((&healthy["state"], &healthy["observedPercent"]), (&"ok".into(), &100.0.into()), "{healthy}");
 
     mesh.apply_text("route.yaml", FAILING_ROUTE).await;
-    wait_for_ratings(details, 500).await;
+    wait_for_ratings(details, 503).await;
     eventually("the fast burn", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
         (slo(&mesh).await?["state"] == "fast burn").then_some(())
