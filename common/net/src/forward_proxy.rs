@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn loopback_and_excluded_hosts_are_not_proxied() {
-        let proxies = Matcher::builder().all("http://squid:3128").no(".corp").build();
+        let proxies = Matcher::builder().all("http://squid:3128").no(".corp").build_lossy();
         for host in ["ca.example", "idp.corp", "LOCALHOST.", "a.localhost", "127.0.0.2", "[::1]"] {
             let uri = format!("https://{host}/").parse().unwrap();
             assert_eq!(select(&proxies, &uri).is_some(), host == "ca.example", "{host}");

@@ -143,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn a_forward_proxy_gets_its_credentials_and_no_forbidden_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxies = Matcher::builder().http(format!("http://a:b@{}", listener.local_addr().unwrap())).build();
+        let proxies = Matcher::builder().http(format!("http://a:b@{}", listener.local_addr().unwrap())).build_lossy();
         let client = HttpClient::proxied(Connector::plain().filtered(AddressFilter::Routable), Arc::new(proxies));
         let get = |url: &'static str| client.fetch(Request::get(url).body(Bytes::new()).unwrap(), 4);
         assert!(get("http://169.254.169.254/").await.unwrap_err().is_forbidden_address());

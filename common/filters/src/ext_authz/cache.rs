@@ -20,8 +20,6 @@ use super::AuthzResponse;
 
 /// Estimated memory of an entry besides its response.
 const OVERHEAD_BYTES: u64 = 256;
-/// Estimated memory of a typical entry. It sizes the eviction policy's history.
-const TYPICAL_BYTES: u64 = 1024;
 
 /// The SHA-256 digest of all that the response to a check can depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -153,8 +151,7 @@ impl Weighter<CacheKey, CacheEntry> for EntryWeighter {
 impl CacheEntries {
     /// Allocates nothing until the first entry.
     pub fn new(bytes_max: u64) -> Self {
-        let typical_count = usize::try_from(bytes_max / TYPICAL_BYTES).unwrap_or(usize::MAX);
-        Self(Cache::with_weighter(typical_count, bytes_max, EntryWeighter))
+        Self(Cache::with_weighter(bytes_max, EntryWeighter))
     }
 
     /// The number of entries, with those that have expired.

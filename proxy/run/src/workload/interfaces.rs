@@ -14,9 +14,9 @@ use nix::{
     net::if_::{self, if_nameindex, if_nametoindex},
 };
 use rtnetlink::{
-    AddressAddRequest, Handle, LinkUnspec, LinkVeth, RouteMessageBuilder,
+    AddressMessageBuilder, Handle, LinkUnspec, LinkVeth, RouteMessageBuilder,
     packet_route::{
-        address::{AddressAttribute, AddressFlags, AddressHeaderFlags},
+        address::{AddressFlags, AddressMessage},
         link::{InfoData, InfoVeth},
         route::{RouteMessage, RouteScope, RouteType},
     },
@@ -57,26 +57,26 @@ pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::
         for address in old.ipv4.iter().filter(|one| !new.ipv4.contains(one)) {
             // The proxy may still connect there. Without a local route, it would get not even a reset.
             let route = local_route(LOOPBACK, new.own()).destination_prefix(address.ip, 32).priority(1);
-            netlink.route().add(route.build()).replace().execute().await?;
-            remove_address(netlink, ipv4_request(netlink, address)).await?;
+            netlink.route().replace(route.build()).execute().await?;
+            netlink.address().del(ipv4_address(address)).execute().await?;
         }
         for name in old.interfaces.keys().filter(|name| !new.interfaces.contains_key(*name)) {
             if device_of(name) != LOOPBACK {
-                netlink.link().del(device_of(name)).execute().await?;
+                netlink.link().del_ifindex(device_of(name)).execute().await?;
             }
         }
         for (name, interface) in new.interfaces.iter().filter(|(name, new)| old.interfaces.get(*name) != Some(new)) {
             set_interface(netlink, name, *interface).await?;
         }
         for address in new.ipv4.iter().filter(|one| !old.ipv4.contains(one)) {
-            ipv4_request(netlink, address).execute().await?;
+            netlink.address().add(ipv4_address(address)).execute().await?;
         }
         add_routes(netlink, new).await;
         for &address in old.ipv6.iter().filter(|one| !new.ipv6.contains(one)) {
-            remove_address(netlink, ipv6_request(netlink, address)).await?;
+            netlink.address().del(ipv6_address(address)).execute().await?;
         }
         for &address in new.ipv6.iter().filter(|one| !old.ipv6.contains(one)) {
-            ipv6_request(netlink, address).execute().await?;
+            netlink.address().add(ipv6_address(address)).execute().await?;
         }
         Ok(())
     })
@@ -87,7 +87,7 @@ async fn with_netlink<T>(work: impl AsyncFnOnce(&Handle) -> anyhow::Result<T>) -
     let (connection, netlink, _) = rtnetlink::new_connection().context("cannot open a netlink socket")?;
     tokio::select! {
         done = work(&netlink) => done,
-        () = connection => bail!("the netlink socket has failed"),
+        _ = connection => bail!("the netlink socket has failed"),
     }
 }
 
@@ -101,7 +101,7 @@ async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtn
         set_interface(netlink, name, *interface).await?;
     }
     for address in &addresses.ipv4 {
-        ipv4_request(netlink, address).execute().await?;
+        netlink.address().add(ipv4_address(address)).execute().await?;
     }
     add_routes(netlink, addresses).await;
     netlink.route().add(outbound_route(addresses.own()).build()).execute().await
@@ -121,7 +121,7 @@ async fn set_interface(netlink: &Handle, name: &str, interface: Interface) -> Re
     if let Some(mac) = interface.mac {
         // The hardware address of another link type may be invalid for Ethernet.
         let _random =
-            netlink.link().set(LinkUnspec::new_with_index(device).address(mac.to_vec()).build()).execute().await;
+            netlink.link().set(LinkUnspec::new_with_ifindex(device).address(mac.to_vec()).build()).execute().await;
     }
     set_state(netlink, name, interface.is_up).await?;
     // A veth has a carrier while its peer is up.
@@ -136,8 +136,9 @@ async fn add_veth(netlink: &Handle, name: &str, index: u32) -> Result<(), rtnetl
     let index = [index].into_iter().chain(LOOPBACK..u16::MAX.into()).find(is_free).unwrap_or_default();
     let name_of_peer = peer_name(index);
     // Peers come last in the list of interfaces.
-    let peer = LinkUnspec::new_with_name(&name_of_peer).index(i32::MAX.cast_unsigned() - index).build();
-    let veth = LinkVeth::new(name, &name_of_peer).index(index).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+    let peer = LinkUnspec::new_with_name(&name_of_peer).ifindex(i32::MAX.cast_unsigned() - index).build();
+    let veth =
+        LinkVeth::new(name, &name_of_peer).ifindex(index).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
     netlink.link().add(veth.build()).execute().await?;
     // Java and Node.js list only the interfaces that have an address.
     let _listed = fs::write(format!("/proc/sys/net/ipv6/conf/{name_of_peer}/disable_ipv6"), "1");
@@ -152,13 +153,13 @@ fn peer_name(index: u32) -> String {
 /// interface.
 async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
     let Some(DefaultRoute { interface, gateway }) = &addresses.default_route else { return };
-    let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(device_of(interface));
+    let route = RouteMessageBuilder::<Ipv4Addr>::new_static().output_interface(device_of(interface));
     let route = match gateway {
         Some(gateway) => route.gateway(*gateway).onlink(),
         None => route.scope(RouteScope::Link),
     };
     // No packet depends on it.
-    let _cosmetic = netlink.route().add(route.build()).replace().execute().await;
+    let _cosmetic = netlink.route().replace(route.build()).execute().await;
 }
 
 /// The routes that depend on the addresses. The lowest metric wins, so the application's own address is preferred.
@@ -183,7 +184,7 @@ async fn add_routes(netlink: &Handle, addresses: &HostAddresses) {
     // First, since the kernel rejects a gateway that has a local route.
     show_default_route(netlink, addresses).await;
     for route in address_routes(addresses) {
-        let _optional = netlink.route().add(route).replace().execute().await;
+        let _optional = netlink.route().replace(route).execute().await;
     }
 }
 
@@ -216,39 +217,31 @@ async fn set_state(netlink: &Handle, name: &str, is_up: bool) -> Result<(), rtne
 }
 
 fn local_route(device: u32, source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
-    let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(device).pref_source(source);
+    let route = RouteMessageBuilder::<Ipv4Addr>::new_static().output_interface(device).pref_source(source);
     route.kind(RouteType::Local).scope(RouteScope::Host).table_id(RT_TABLE_LOCAL.into())
 }
 
-fn ipv4_request(netlink: &Handle, address: &InterfaceAddress) -> AddressAddRequest {
+fn ipv4_address(address: &InterfaceAddress) -> AddressMessage {
     let device = device_of(&address.interface);
+    let message = AddressMessageBuilder::<Ipv4Addr>::new().ifindex(device);
     if device == LOOPBACK {
         // There the whole subnet is local, which is right only if it is so on the host.
         let prefix_length = if address.is_on_loopback() { address.prefix_length } else { 32 };
-        return netlink.address().add(device, address.ip.into(), prefix_length);
+        return message.address(address.ip, prefix_length).build();
     }
-    let mut request = netlink.address().add(device, address.ip.into(), address.prefix_length);
     // A route to the subnet would take precedence over the default route.
-    request.message_mut().attributes.push(AddressAttribute::Flags(AddressFlags::Noprefixroute));
-    request
+    message.address(address.ip, address.prefix_length).flags(AddressFlags::NoPrefixRoute).build()
 }
 
-fn ipv6_request(netlink: &Handle, address: Ipv6Addr) -> AddressAddRequest {
-    let mut request = netlink.address().add(LOOPBACK, address.into(), 128);
-    request.message_mut().header.flags.insert(AddressHeaderFlags::Nodad);
-    request
-}
-
-/// Removes the address that a request has added.
-async fn remove_address(netlink: &Handle, mut added: AddressAddRequest) -> Result<(), rtnetlink::Error> {
-    netlink.address().del(added.message_mut().clone()).execute().await
+fn ipv6_address(address: Ipv6Addr) -> AddressMessage {
+    AddressMessageBuilder::<Ipv6Addr>::new().ifindex(LOOPBACK).address(address, 128).flags(AddressFlags::NoDad).build()
 }
 
 /// Without `addresses`, connections to other hosts fail immediately.
 async fn add_ipv6(netlink: &Handle, addresses: &[Ipv6Addr]) -> Result<(), rtnetlink::Error> {
     let add_local_route = |prefix, length| {
         let route =
-            RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(prefix, length).output_interface(LOOPBACK);
+            RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(prefix, length).output_interface(LOOPBACK);
         netlink.route().add(route.kind(RouteType::Local).table_id(RT_TABLE_LOCAL.into()).build()).execute()
     };
     if addresses.is_empty() {
@@ -258,7 +251,7 @@ async fn add_ipv6(netlink: &Handle, addresses: &[Ipv6Addr]) -> Result<(), rtnetl
     }
     // On loopback, an application can bind them, but does not advertise them: its sidecar may listen only on IPv4.
     for &address in addresses.iter().chain([&OWN_V6]) {
-        ipv6_request(netlink, address).execute().await?;
+        netlink.address().add(ipv6_address(address)).execute().await?;
     }
     add_local_route(Ipv6Addr::UNSPECIFIED, 0).await
 }
