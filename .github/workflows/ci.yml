@@ -71,7 +71,7 @@ jobs:
           cache: kind
       - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - run: sudo --preserve-env env "PATH=$PATH" make test-kind
 

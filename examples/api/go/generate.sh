@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")"
 
 mkdir -p api
-printf 'module meshstore.io/api\n\ngo 1.26.0\n' >api/go.mod
+printf 'module meshstore.io/api\n\ngo 1.27.0\n' >api/go.mod
 protoc --proto_path ../../../proto/proto \
   --plugin "protoc-gen-go=$(go tool -n protoc-gen-go)" --go_out module=meshstore.io/api:api \
   --plugin "protoc-gen-go-grpc=$(go tool -n protoc-gen-go-grpc)" --go-grpc_out module=meshstore.io/api:api \

@@ -1,9 +1,9 @@
 module api-example
 
-go 1.26.0
+go 1.27.0
 
 require (
-	google.golang.org/grpc v1.85.0
+	google.golang.org/grpc v1.86.0
 	meshstore.io/api v0.0.0-00010101000000-000000000000
 )
 
@@ -11,7 +11,7 @@ require (
 	golang.org/x/net v0.60.0 // indirect
 	golang.org/x/sys v0.48.0 // indirect
 	golang.org/x/text v0.42.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260817212433-ac3dfec99bb1 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260921155816-b14227669459 // indirect
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc v1.6.2 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
