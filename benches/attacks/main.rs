@@ -93,7 +93,7 @@ async fn attack_server(attacks: &[Attack], time: Duration) -> anyhow::Result<()>
         let attacked = measure(&mesh, time).await?;
         let rise = memory(mesh.server_pid()).saturating_sub(before) >> 20;
         drop(attackers);
-        let name = attack.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        let name = attack.to_possible_value().map_or_default(|value| value.get_name().to_owned());
         println!("{:14} {:>20} {:>24}", "baseline", baseline.put, baseline.caller);
         println!("{name:14} {:>20} {:>24} {rise:>10}", attacked.put, attacked.caller);
     }

@@ -86,7 +86,7 @@ impl Workload {
     pub(crate) async fn subscribe(self, messages: usize) {
         let id = format!("sidecar~127.0.0.1~{}.default~default.svc.cluster.local", self.service_account);
         let request = move |message: usize| DeltaDiscoveryRequest {
-            node: Some(Node { id: id.clone(), ..Node::default() }).filter(|_| message == 0),
+            node: (message == 0).then(|| Node { id: id.clone(), ..Node::default() }),
             type_url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment".to_owned(),
             resource_names_subscribe: (0..NAMES).map(|name| format!("{message}-{name}-{}", "n".repeat(70))).collect(),
             ..DeltaDiscoveryRequest::default()

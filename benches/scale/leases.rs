@@ -184,7 +184,7 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
         while let Ok(Some(response)) = responses.message().await {
             let at = Instant::now();
             let deleted = response.events.iter().filter(|event| event.r#type == i32::from(EventType::Delete));
-            let key = |event: &proto::mvccpb::Event| event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
+            let key = |event: &proto::mvccpb::Event| event.kv.as_ref().map_or_default(|kv| kv.key.clone());
             let id = |event| String::from_utf8_lossy(&key(event)).split('/').nth(1)?.parse().ok();
             if deletions.send(deleted.filter_map(id).map(|id| (id, at)).collect()).await.is_err() {
                 break;

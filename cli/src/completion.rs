@@ -64,7 +64,7 @@ fn missing_in_fish(command: &Command, path: &[&str]) -> String {
     }
     for flag in command.get_arguments().filter(|_| path.len() > FISH_DEPTH) {
         let Some(long) = flag.get_long() else { continue };
-        let help = flag.get_help().map(ToString::to_string).unwrap_or_default().replace('\'', "\\'");
+        let help = flag.get_help().map_or_default(ToString::to_string).replace('\'', "\\'");
         let _ = writeln!(lines, "complete -c meshstore -n '{condition}' -l {long} -d '{help}'");
     }
     for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {

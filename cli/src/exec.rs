@@ -94,7 +94,7 @@ impl Args {
     }
 
     fn not_found(&self, running: &RunningInstances) -> Failure {
-        let namespace = self.namespace.as_ref().map(|name| format!(" in the namespace {name}")).unwrap_or_default();
+        let namespace = self.namespace.as_ref().map_or_default(|name| format!(" in the namespace {name}"));
         let message = format!("this user runs no instance {:?}{namespace} on this host", self.instance);
         let own = (!running.own.is_empty()).then(|| format!("it runs {}", list(running.own.iter())));
         let others = running.other_users.first().map(|uid| match uid {

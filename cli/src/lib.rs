@@ -522,7 +522,7 @@ mod tests {
             let path = format!("{path} {}", command.get_name());
             let leaves: Vec<_> = command.get_subcommands().filter(|one| !one.is_hide_set()).collect();
             if leaves.is_empty() && !path.ends_with("version") && !path.contains("demo") {
-                let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+                let help = command.get_after_help().map_or_default(ToString::to_string);
                 assert!(help.contains("meshstore "), "no example in the help of{path}");
             }
             for one in leaves {

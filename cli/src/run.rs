@@ -378,7 +378,7 @@ impl Args {
     }
 
     fn admin_with_saved_servers(&self) -> Result<AdminFlags, Failure> {
-        self.admin.with_fallback(self.state_dir.as_deref().map(proxy::saved_servers).unwrap_or_default())
+        self.admin.with_fallback(self.state_dir.as_deref().map_or_default(proxy::saved_servers))
     }
 
     /// Behind NAT, `--address` is not an address of this host, and has no default port.

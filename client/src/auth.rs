@@ -109,7 +109,7 @@ impl Client {
     pub async fn user_add(&self, name: &str, password: Option<&Password>) -> HeaderResult {
         let request = pb::AuthUserAddRequest {
             name: name.to_owned(),
-            password: password.map(Password::expose_secret).unwrap_or_default(),
+            password: password.map_or_default(Password::expose_secret),
             options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };

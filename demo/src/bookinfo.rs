@@ -232,7 +232,7 @@ async fn pods_ready(topology: &Topology, client: &Client) -> anyhow::Result<()> 
 /// Waits until all workloads are registered, and all proxies have their endpoints.
 async fn proxies_synced(topology: &Topology, client: &Client) -> anyhow::Result<()> {
     let list = async |path: &str, name: &str| -> Vec<Value> {
-        let text = get(client, topology.etcd, path).await.map(|response| response.text()).unwrap_or_default();
+        let text = get(client, topology.etcd, path).await.map_or_default(|response| response.text());
         let document: Value = serde_json::from_str(&text).unwrap_or_default();
         document[name].as_array().cloned().unwrap_or_default()
     };

@@ -84,7 +84,7 @@ enum DemoCommand {
 pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
     match args.command {
         Some(DemoCommand::App(app)) => apps::run(app).await,
-        None => demo(Args { open: Some(open).filter(|_| !args.no_open), ..args }).await,
+        None => demo(Args { open: (!args.no_open).then_some(open), ..args }).await,
     }
 }
 

@@ -64,7 +64,7 @@ impl EarlierConnections {
     /// Resets the inbound connections that have reached the application while its rules were missing. No policy has
     /// checked them.
     pub(crate) fn close_unrecorded(pod_uid: &str, network: &PodNetwork, rules: &Redirect) -> io::Result<()> {
-        let recorded = Self::load(pod_uid).map(|earlier| earlier.inbound).unwrap_or_default();
+        let recorded = Self::load(pod_uid).map_or_default(|earlier| earlier.inbound);
         let kernel = network.sockets()?;
         let mut ports: HashSet<_> = sock_diag::listeners(&kernel)?.iter().map(SocketAddr::port).collect();
         ports.retain(|port| rules.captures_inbound(*port));

@@ -78,7 +78,7 @@ impl PodSandbox {
         tokio::select! {
             () = search, if self.process.is_none() && starts_open(&pod) && !context.uninstalling.is_cancelled() => {}
             Some(()) = async { self.process.as_ref()?.exited().await; Some(()) } => {}
-            Some(never) = async { Some(self.rules.as_ref()?.enforce().await) } => match never {},
+            Some(()) = async { self.rules.as_ref()?.enforce().await } => {}
             else => std::future::pending().await,
         }
     }

@@ -21,7 +21,11 @@ use crate::pod_network::enter_node;
 
 sockopt_impl!(
     /// Prevents any change of a socket's filter. Source: `socket(7)`.
-    LockFilter, SetOnly, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, bool
+    LockFilter,
+    SetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_LOCK_FILTER,
+    bool
 );
 
 /// Connects to `server`, which is the `HOST:PORT` that the proxy with the user `uid` has asked for.

@@ -53,7 +53,7 @@ impl RequestHandler {
 
     pub(crate) async fn serve(self, listener: UnixListener) -> io::Result<Infallible> {
         let slots = (0..CONCURRENT_REQUESTS_MAX).map(|_| Box::pin(self.serve_one_at_a_time(&listener)));
-        Ok(select_all(slots).await.0)
+        select_all(slots).await.0
     }
 
     async fn serve_one_at_a_time(&self, listener: &UnixListener) -> Infallible {

@@ -396,7 +396,7 @@ impl Peer for Service {
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::transfer_from_wire(&request).map_err(invalid)?;
         let result = self.0.raft.handle_transfer_leader(request).await.map_err(stopped)?;
-        let rejected = result.err().map(|error| error.to_string()).unwrap_or_default();
+        let rejected = result.err().map_or_default(|error| error.to_string());
         Ok(Response::new(pb::TransferLeaderResponse { refused: rejected }))
     }
 

@@ -15,13 +15,6 @@
 //! Some tests need root, loop devices, namespaces or strace. Without them, a test is skipped, or fails if `CI` is set
 //! and `MESHSTORE_MAY_SKIP` does not name what is missing, as in `loop,strace`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and prints diagnostics"
-)]
-
 mod conversion;
 mod disk_errors;
 mod full_disk;

@@ -4,13 +4,6 @@
 //! A new test is in the slow tier, unless `.config/nextest.toml` names it. `MESHSTORE_TEST_LONG=1` runs some tests in
 //! long mode.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and prints diagnostics; all of this is tests"
-)]
-
 mod acme;
 mod any_order;
 mod api;

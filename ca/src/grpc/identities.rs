@@ -65,7 +65,7 @@ fn listed(issued: &ListedCertificate) -> IssuedCertificate {
         key_hash: const_hex::encode(record.spki_hash),
         authority_key_id: const_hex::encode(record.issuer_key_id),
         host: record.host().and_then(SpiffeId::host).unwrap_or_default().to_owned(),
-        revoked: issued.revocation.as_ref().map(revocation_note).unwrap_or_default(),
+        revoked: issued.revocation.as_ref().map_or_default(revocation_note),
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn list_join_tokens(
         labels: labels.into_iter().collect(),
         expires_at: expires.to_wire(),
     };
-    let next_page_token = next.map(|next| next.to_string()).unwrap_or_default();
+    let next_page_token = next.map_or_default(|next| next.to_string());
     Ok(ListJoinTokensResponse { tokens: tokens.into_iter().map(listed).collect(), next_page_token })
 }
 

@@ -16,7 +16,7 @@ pub(super) async fn revoke(
     request: RevokeRequest,
     administrator: &SpiffeId,
 ) -> Result<Response<RevokeResponse>, Status> {
-    let event = format!("revoked {}: {}", request.target.as_ref().map(describe).unwrap_or_default(), request.reason);
+    let event = format!("revoked {}: {}", request.target.as_ref().map_or_default(describe), request.reason);
     let target = target(issuer, request.target)?;
     if request.reason.trim().is_empty() {
         return Err(Status::invalid_argument("a revocation needs a reason"));

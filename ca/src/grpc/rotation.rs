@@ -71,7 +71,7 @@ fn listed(status: CaStatus) -> TrustedCa {
         not_after: ca.issuer_not_after.to_wire(),
         waits_for,
         waits_for_total,
-        external_root: external_root.map(|(_, root)| root.subject().to_string()).unwrap_or_default(),
+        external_root: external_root.map_or_default(|(_, root)| root.subject().to_string()),
         locks_out: locks_out.into_iter().take(LOCKED_OUT_MAX).collect(),
         bundle_refresh_until: bundle_refresh_until.map_or(0, crate::Time::to_wire),
     }

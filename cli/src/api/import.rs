@@ -133,7 +133,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 fn elements(array: &Value) -> &[Value] {
-    array.as_array().map(Vec::as_slice).unwrap_or_default()
+    array.as_array().map_or_default(Vec::as_slice)
 }
 
 fn is_empty_object(value: &Value) -> bool {

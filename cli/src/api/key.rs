@@ -117,7 +117,7 @@ impl CreateArgs {
         let resource = api_key(&key, &namespace, &client, expires.as_deref());
         apply_one(&mesh, &resource).await?;
         let name = resource.id.name;
-        let until = expires.map(|time| format!(", valid until {time}")).unwrap_or_default();
+        let until = expires.map_or_default(|time| format!(", valid until {time}"));
         writeln!(io::stderr(), "Created the key {name}{until}. It cannot be shown again.")?;
         Ok(writeln!(io::stdout(), "{key}")?)
     }

@@ -58,7 +58,7 @@ pub(crate) fn reachable_addresses(mut members: Vec<MemberAddresses>, server: &st
     // A member that has just joined, or is down, most likely has the default port.
     for member in members.iter_mut().filter(|member| member.mesh_address.is_empty()) {
         let host = member.client_urls.iter().find_map(|url| Host::of(url));
-        member.mesh_address = host.map(|host| host.mesh_address()).unwrap_or_default();
+        member.mesh_address = host.map_or_default(|host| host.mesh_address());
     }
     members.sort_by_cached_key(|member| (member.mesh_address != server, member.mesh_address.clone()));
     let is_reachable = |address: &String| !address.is_empty() && (is_loopback(server) || !is_loopback(address));

@@ -29,7 +29,7 @@ const HOST_WARNING_SECONDS: i64 = 7 * DAY_SECONDS;
 /// All findings about the cluster that `client` is connected to.
 pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResult> {
     let status = client.mesh_proxies().await;
-    let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
+    let known = status.as_ref().map_or_default(|status| status.members.as_slice());
     let mut results =
         control_plane_ports(admin, known).await.unwrap_or_else(|failure| vec![CheckResult::failed("servers", failure)]);
     match status {

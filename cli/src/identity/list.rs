@@ -66,7 +66,7 @@ pub(super) fn filter(text: &str) -> Result<IdentityFilter, String> {
     let service_account = service_account.map(ServiceAccount::parse).transpose().map_err(|error| error.to_string())?;
     Ok(IdentityFilter {
         namespace,
-        service_account: service_account.map(|service_account| service_account.to_string()).unwrap_or_default(),
+        service_account: service_account.map_or_default(|service_account| service_account.to_string()),
     })
 }
 

@@ -77,7 +77,7 @@ impl ProofFile {
     /// Describes what it proves.
     pub(super) fn summary(&self) -> String {
         let time = Time::new(self.timestamp / 1000).map_or_else(String::new, Time::rfc3339);
-        let entry = self.inclusion.as_ref().map(|proof| format!("entry {} of ", proof.leaf_index)).unwrap_or_default();
+        let entry = self.inclusion.as_ref().map_or_default(|proof| format!("entry {} of ", proof.leaf_index));
         format!("{entry}the CA log, which had {} entries at {time}", self.tree_size)
     }
 

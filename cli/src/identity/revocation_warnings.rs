@@ -24,7 +24,7 @@ pub(crate) async fn warn_of_open_connections(client: &Client) -> io::Result<()> 
 
 /// Warns of the hosts that get new certificates for `identity`, which is `NAMESPACE/SERVICE_ACCOUNT`.
 pub(super) async fn warn_of_grants(client: &Client, identity: &str) -> io::Result<()> {
-    let any = identity.split_once('/').map(|(namespace, _)| format!("{namespace}/*")).unwrap_or_default();
+    let any = identity.split_once('/').map_or_default(|(namespace, _)| format!("{namespace}/*"));
     let hosts =
         timeout(QUERY_TIMEOUT, client.list_hosts()).await.ok().and_then(Result::ok).unwrap_or_default().into_iter();
     let granted = hosts.filter(|host| host.service_accounts.iter().any(|one| one == identity || *one == any));

@@ -35,7 +35,7 @@ impl ProxiesByCertificate {
     }
 
     pub(super) fn of(&self, one: &IssuedCertificate) -> &[String] {
-        self.0.get(&(one.spiffe_id.clone(), one.not_after)).map(Vec::as_slice).unwrap_or_default()
+        self.0.get(&(one.spiffe_id.clone(), one.not_after)).map_or_default(Vec::as_slice)
     }
 }
 

@@ -121,7 +121,7 @@ fn format_labels(labels: &BTreeMap<String, String>) -> String {
 fn print(alerts: &AlertsResponse, out: &mut dyn Write) -> io::Result<()> {
     for problem @ Problem { severity, name, subject, alert, since, next_step, .. } in &alerts.problems {
         writeln!(out, "{severity:<9} {}", message(problem))?;
-        writeln!(out, "  since:  {}", Time::new(*since).map(Time::rfc3339).unwrap_or_default())?;
+        writeln!(out, "  since:  {}", Time::new(*since).map_or_default(Time::rfc3339))?;
         writeln!(out, "  alert:  {alert} ({})", format!("alertname={name} {}", format_labels(subject)).trim_end())?;
         writeln!(out, "  next:   {next_step}\n")?;
     }

@@ -64,7 +64,7 @@ impl ExplainArgs {
         }
         let (method, path) = self.request.unwrap_or_default();
         let from = if self.from == OUTSIDE { String::new() } else { self.from };
-        let address = self.ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let address = self.ip.map_or_default(|ip| ip.to_string());
         let client = self.admin.reader().await?;
         let request = ExplainRequest { from, to: self.to, method, path, headers, address };
         let steps = client.mesh_explain(request).await.map_err(failed)?;

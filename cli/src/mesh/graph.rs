@@ -92,7 +92,7 @@ impl Row {
     /// What the columns do not show, each for a line below the table.
     fn notes(&self) -> impl Iterator<Item = String> {
         let replies = self.replies().into_iter().map(|ReplyDocument { outcome, count, source }| {
-            let source = source.map(|source| format!(" ({source})")).unwrap_or_default();
+            let source = source.map_or_default(|source| format!(" ({source})"));
             format!("replies of the mesh: {count} {}{source}", outcome.replace('_', " "))
         });
         let hung = Some(self.traffic.hung_requests).filter(|count| *count > 0);

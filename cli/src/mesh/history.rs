@@ -174,7 +174,7 @@ fn rows(entry: &HistoryEntry, named_max: usize) -> Vec<Vec<String>> {
 }
 
 fn time(entry: &HistoryEntry) -> String {
-    u64::try_from(entry.time / 1_000_000).ok().and_then(Time::new).map(Time::rfc3339).unwrap_or_default()
+    u64::try_from(entry.time / 1_000_000).ok().and_then(Time::new).map_or_default(Time::rfc3339)
 }
 
 #[derive(Serialize)]
@@ -244,7 +244,7 @@ impl RollbackArgs {
         let is_filtered = request.filter.as_ref().is_some_and(|filter| !filter.name.is_empty());
         let client = self.admin.client().await?;
         let response = client.mesh_rollback(request).await;
-        let diffs = response.as_ref().map(|response| response.diffs.clone()).unwrap_or_default();
+        let diffs = response.as_ref().map_or_default(|response| response.diffs.clone());
         let applied =
             ChangeResult::of_apply(response.map(|response| response.result.unwrap_or_default()), self.dry_run)?;
         if applied.changes.is_empty() && applied.errors.is_empty() {

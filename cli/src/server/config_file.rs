@@ -186,7 +186,7 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Diagnostic> {
         ..Diagnostic::default()
     })?;
     let mut key_flags = Vec::new();
-    for (line, key, entry) in file.map(|keys| keys.0).unwrap_or_default() {
+    for (line, key, entry) in file.map_or_default(|keys| keys.0) {
         match entry {
             Entry::Value(value) => key_flags.extend(to_flag((line, key.clone()), None, &key, &value)?),
             Entry::Section(prefix, section) => {

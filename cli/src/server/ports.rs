@@ -207,7 +207,7 @@ fn default_route_address() -> IpAddr {
 }
 
 fn given(urls: Option<&Vec<String>>) -> &[String] {
-    urls.map(Vec::as_slice).unwrap_or_default()
+    urls.map_or_default(Vec::as_slice)
 }
 
 /// Validates a URL of the peer port. Plaintext URLs are ignored later, but mistakes in them are still reported.

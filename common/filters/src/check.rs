@@ -159,7 +159,7 @@ mod tests {
             ("%REQ(a):%", "not terminated"),
             ("%START_TIME(%Q)%", "time format"),
         ] {
-            let found = check_log_format(text).err().map(|error| error.message).unwrap_or_default();
+            let found = check_log_format(text).err().map_or_default(|error| error.message);
             assert!(found.contains(wrong) && found.is_empty() == wrong.is_empty(), "{text}: {found}");
         }
     }
@@ -182,7 +182,7 @@ mod tests {
             ("request.headers.all(request, true)", "no function \"all\""),
             ("lower(request.path) == 'x'", "no function \"lower\""),
         ] {
-            let found = check_expression(text).err().map(|error| error.message).unwrap_or_default();
+            let found = check_expression(text).err().map_or_default(|error| error.message);
             assert!(found.contains(wrong) && found.is_empty() == wrong.is_empty(), "{text}: {found}");
         }
     }

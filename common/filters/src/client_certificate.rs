@@ -40,7 +40,7 @@ impl ClientCertificate {
 
     /// A part of the leaf, or the default if the leaf cannot be parsed.
     pub(crate) fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
-        X509Certificate::from_der(&self.chain[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
+        X509Certificate::from_der(&self.chain[0]).map_or_default(|(_, parsed)| part(&parsed))
     }
 
     /// SHA-256 of the certificate, in hexadecimal digits.

@@ -116,7 +116,7 @@ impl OriginalPath {
 
     /// `current` with the original path. It keeps its query, which a filter may have changed.
     pub fn in_place_of(&self, current: &Uri) -> Option<Uri> {
-        let query = current.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = current.query().map_or_default(|query| format!("?{query}"));
         format!("{}{query}", self.0.path()).parse().ok()
     }
 }

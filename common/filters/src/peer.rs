@@ -24,7 +24,7 @@ impl PeerLabels {
         Self {
             workload: Workload { namespace: namespace.unwrap_or_default(), ..Workload::default() },
             service: Service::default(),
-            principal: identity.map(ToString::to_string).unwrap_or_default(),
+            principal: identity.map_or_default(ToString::to_string),
             mutual_tls: identity.is_some(),
         }
     }

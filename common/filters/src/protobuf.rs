@@ -195,7 +195,7 @@ pub fn host_port(wire: Option<Address>) -> Result<(String, u16), XdsError> {
 
 /// The string fields of one filter's metadata.
 pub fn metadata_strings(metadata: Option<&Metadata>, filter: &str) -> BTreeMap<String, String> {
-    metadata.and_then(|metadata| metadata.filter_metadata.get(filter)).map(struct_strings).unwrap_or_default()
+    metadata.and_then(|metadata| metadata.filter_metadata.get(filter)).map_or_default(struct_strings)
 }
 
 /// The string fields of a `Struct`.

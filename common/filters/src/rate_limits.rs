@@ -90,7 +90,7 @@ impl LimitAttribute {
             }
             Self::Host => view.map(|view| bare_host(view.authority)),
             Self::Route => Some(route),
-            Self::ApiClient => return call.map(ApiCall::qualified_client).unwrap_or_default().into_bytes().into(),
+            Self::ApiClient => return call.map_or_default(ApiCall::qualified_client).into_bytes().into(),
         };
         text.unwrap_or_default().as_bytes().into()
     }

@@ -42,7 +42,7 @@ impl FilterRequest<'_> {
     pub(crate) fn stream_info(&self) -> StreamInfo {
         let http = HttpInfo {
             method: self.head.method.to_string(),
-            path: self.head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            path: self.head.uri.path_and_query().map_or_default(ToString::to_string),
             authority: self.view().authority.to_owned(),
             version: self.head.version,
             client: self.head.extensions.get().map(|RealClient(address)| *address).or(self.client),
@@ -56,8 +56,7 @@ impl FilterRequest<'_> {
     pub(crate) fn stream_info_as_sent(&self) -> StreamInfo {
         let mut record = self.stream_info();
         if let Some(http) = &mut record.http {
-            http.path =
-                crate::OriginalPath::target_of(self.head).path_and_query().map(ToString::to_string).unwrap_or_default();
+            http.path = crate::OriginalPath::target_of(self.head).path_and_query().map_or_default(ToString::to_string);
         }
         record
     }

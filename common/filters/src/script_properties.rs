@@ -97,7 +97,7 @@ fn address(address: SocketAddr) -> Value {
 
 /// As in Envoy, a part of something that is missing is an empty string, an empty list or 0.
 fn or_empty<T, P: Default + Into<Value>>(whole: Option<&T>, part: impl FnOnce(&T) -> P) -> Value {
-    whole.map(part).unwrap_or_default().into()
+    whole.map_or_default(part).into()
 }
 
 fn parsed<P: Default + Into<Value>>(

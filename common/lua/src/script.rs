@@ -87,7 +87,7 @@ fn compile(code: &str) -> Result<Vec<u8>, ScriptError> {
 
 /// Why a script cannot be compiled, or why a run has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
+#[error("{}{message}", line.map_or_default(|line| format!("line {line}: ")))]
 pub struct ScriptError {
     /// The first line of the script is 1.
     pub line: Option<usize>,

@@ -226,7 +226,7 @@ impl Worker {
             let peer = connection.peer();
             let authenticated = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = authenticated.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
-            let closed = budget.as_ref().map(|budget| budget.closed.clone()).unwrap_or_default();
+            let closed = budget.as_ref().map_or_default(|budget| budget.closed.clone());
             let service = router.service(&connection, is_federated, budget);
             let revocation = authenticated.map(|(own, id)| {
                 own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default(), peer.root)

@@ -70,7 +70,7 @@ impl Cookies {
             return Err(LoginError::TooLarge);
         }
         let secure = if self.is_secure() { "; Secure" } else { "" };
-        let scope = domain.map(|domain| format!("; Domain={domain}")).unwrap_or_default();
+        let scope = domain.map_or_default(|domain| format!("; Domain={domain}"));
         for index in 0..CHUNKS_MAX {
             let (chunk, rest) = value.split_at_checked(CHUNK_BYTES).unwrap_or((value, ""));
             value = rest;

@@ -331,7 +331,10 @@ mod tests {
         supervisor.group(CancellationToken::new()).spawn_restarting("export", move || {
             attempts += 1;
             started.try_send(()).unwrap();
-            async move { if attempts == 1 { panic!("first attempt") } else { pending().await } }
+            async move {
+                assert_ne!(attempts, 1, "first attempt");
+                pending::<()>().await;
+            }
         });
         // The runtime has one thread, so the task has failed before this one continues.
         starts.recv().await;

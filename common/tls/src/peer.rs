@@ -275,7 +275,7 @@ fn single_uri_san<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, P
         return Err(PeerError::Malformed);
     }
     let names = certificate.subject_alternative_name().map_err(|_| PeerError::Malformed)?;
-    let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+    let names = names.map_or_default(|names| names.value.general_names.as_slice());
     let uris: Vec<_> = names.iter().filter_map(uri).collect();
     match uris[..] {
         [uri] => Ok(uri),

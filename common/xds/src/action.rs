@@ -255,7 +255,7 @@ impl Redirect {
             Some(RedirectPath::Rewrite(rewrite)) => rewrite.apply(path)?,
         };
         let query = query.filter(|_| !self.strip_query && !rewritten.contains('?'));
-        let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+        let query = query.map_or_default(|query| format!("?{query}"));
         let slash = if rewritten.starts_with('/') { "" } else { "/" };
         Ok(format!("{}://{host}{port}{slash}{rewritten}{query}", self.scheme.as_deref().unwrap_or(scheme)))
     }

@@ -385,7 +385,7 @@ fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive
 fn transport_matches(wire: &mut Cluster) -> Result<Box<[TransportMatch]>, XdsError> {
     let matches = mem::take(&mut wire.transport_socket_matches).into_iter();
     let compile = matches.map(|wire| {
-        let labels = wire.r#match.as_ref().map(struct_strings).unwrap_or_default();
+        let labels = wire.r#match.as_ref().map_or_default(struct_strings);
         if labels.len() != wire.r#match.map_or(0, |labels| labels.fields.len()) {
             return Err(XdsError::Unsupported("a transport socket match with values other than strings".to_owned()));
         }

@@ -528,7 +528,7 @@ fn namespace_of(source: Option<&str>) -> &str {
 
 /// Names a route in error messages: its number, its name, and the resource that it was generated from.
 fn location(at: usize, route: &WireRoute) -> String {
-    let resource = source_resource(route.metadata.as_ref()).map(|name| format!(" of {name}")).unwrap_or_default();
+    let resource = source_resource(route.metadata.as_ref()).map_or_default(|name| format!(" of {name}"));
     format!("route {at} {:?}{resource}", route.name)
 }
 

@@ -55,7 +55,7 @@ impl Leader<'_> {
             return self.put_state(request, issued(request, lifetime, revisions)).await.map(drop);
         }
         let attempts = if earlier.observed_revisions == revisions { earlier.attempts.saturating_add(1) } else { 1 };
-        let not_after = current.map(|lifetime| rfc3339(lifetime.not_after)).unwrap_or_default();
+        let not_after = current.map_or_default(|lifetime| rfc3339(lifetime.not_after));
         let pending = AcmeCertificate {
             hosts: request.hosts.iter().cloned().collect(),
             // An expiry without an error means `Ready`, which a certificate for other hosts is not.

@@ -289,7 +289,7 @@ impl CompiledMesh {
         let proxy_scope = self.proxy_scope(&proxy, is_on_demand, (own.clone(), properties), retained, last_scope);
         let resources = ResourceType::all().map(|resource_type| {
             // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
-            let earlier = last.map(|last| last.resources(resource_type).clone()).unwrap_or_default();
+            let earlier = last.map_or_default(|last| last.resources(resource_type).clone());
             let shared = match resource_type {
                 ResourceType::Cluster => proxy_scope.view.clusters.clone(),
                 ResourceType::Endpoints => proxy_scope.view.endpoints.clone(),
@@ -400,7 +400,7 @@ impl CompiledMesh {
 
 /// The last revisions up to `revision`, in order.
 fn recent(earlier: Option<&CompiledMesh>, revision: Revision) -> Vec<Revision> {
-    let before = earlier.map(|earlier| earlier.recent.as_slice()).unwrap_or_default();
+    let before = earlier.map_or_default(|earlier| earlier.recent.as_slice());
     let before = before.iter().copied().filter(|old| *old < revision);
     let mut recent: Vec<_> = before.chain([revision]).collect();
     recent.drain(..recent.len().saturating_sub(RECENT_MAX));

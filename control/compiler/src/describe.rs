@@ -158,12 +158,12 @@ impl MeshDescription {
 
     /// The cluster domain.
     pub fn cluster_domain(&self) -> ClusterDomain {
-        self.compiled().map(|compiled| compiled.snapshot.domain.clone()).unwrap_or_default()
+        self.compiled().map_or_default(|compiled| compiled.snapshot.domain.clone())
     }
 
     /// The peers of this cluster, ordered by name.
     pub fn peers(&self) -> Vec<Peer> {
-        self.compiled().map(|compiled| Peer::all(&compiled.snapshot)).unwrap_or_default()
+        self.compiled().map_or_default(|compiled| Peer::all(&compiled.snapshot))
     }
 
     /// All services, by namespace and name.
@@ -196,14 +196,14 @@ impl MeshDescription {
     /// arrive after that endpoint is gone.
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };
-        let endpoints = compiled.registry.first(host).map(|host| host.endpoints()).unwrap_or_default();
+        let endpoints = compiled.registry.first(host).map_or_default(|host| host.endpoints());
         let may_match = |name: &str| name.is_empty() || name == service_account;
         endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_match(&workload.service_account))
     }
 
     /// The routes to the service with this host name.
     pub fn splits(&self, host: &str) -> Vec<SplitDescription> {
-        self.indexed().map(|(compiled, by_host)| routes::to(&compiled, &by_host, host)).unwrap_or_default()
+        self.indexed().map_or_default(|(compiled, by_host)| routes::to(&compiled, &by_host, host))
     }
 
     /// The resources that apply to the service with this host name: routes, policies, settings.
@@ -284,7 +284,7 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
     let endpoints = host.endpoints().into_iter().map(|(id, workload)| {
         let ports = host.ports.iter().filter_map(|port| port.at(workload));
         EndpointDescription {
-            workload: id.map(|id| registered_name(id, workload).to_owned()).unwrap_or_default(),
+            workload: id.map_or_default(|id| registered_name(id, workload).to_owned()),
             owner: workload.label(types::pod::WORKLOAD_LABEL).to_owned(),
             version: workload.labels.get("version").cloned().unwrap_or_default(),
             addresses: ports.map(|port| host_port(&workload.address, port)).collect(),

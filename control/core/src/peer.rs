@@ -56,7 +56,7 @@ impl Caller {
 
     /// Its name in the history.
     pub fn name(&self) -> String {
-        let of_certificate = || self.id.service_account().map(|(_, name)| name.to_string()).unwrap_or_default();
+        let of_certificate = || self.id.service_account().map_or_default(|(_, name)| name.to_string());
         self.login.as_ref().map_or_else(of_certificate, |login| login.name.clone())
     }
 

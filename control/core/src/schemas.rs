@@ -35,7 +35,7 @@ pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 impl OlderMembers {
     /// The members whose schemas `compiled` has. If the store does not list its members, all count as members.
     pub(crate) async fn find(client: &Client, compiled: Option<Arc<CompiledMesh>>) -> Self {
-        let skews = compiled.map(|compiled| compiled.snapshot.schema_skews.clone()).unwrap_or_default();
+        let skews = compiled.map_or_default(|compiled| compiled.snapshot.schema_skews.clone());
         if skews.is_empty() {
             return Self::default();
         }

@@ -52,8 +52,7 @@ fn results(view: &MeshView, text: &str, resources: Vec<FoundResource>) -> Search
 fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = SearchResult> + 'a {
     let services = view.catalog.declared().filter(|node_key| matches!(node_key, NodeKey::Service(_)));
     let services = services.filter_map(|node_key| node_key.service().cloned());
-    let host =
-        |name: &NamespacedName| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
+    let host = |name: &NamespacedName| view.catalog.description(name).map_or_default(|service| service.host.clone());
     let services = services
         .map(move |name| (host(&name), name))
         .filter(move |(host, (_, name))| host.to_lowercase().contains(text) || name.to_lowercase().contains(text));

@@ -141,7 +141,7 @@ impl DashboardState {
         }
         let mut service = Service {
             summary: summary(health, view.traffic.seconds),
-            ports: described.map(|service| ports(service, history.edges.iter().filter(is_served))).unwrap_or_default(),
+            ports: described.map_or_default(|service| ports(service, history.edges.iter().filter(is_served))),
             series: series(history.edges.iter().filter(is_served), steps),
             callers: neighbours(&view, inbound, |caller| view.diagnosis.edge(caller, &node)),
             callees: neighbours(&view, outbound, |callee| view.diagnosis.edge(&node, callee)),
@@ -249,7 +249,7 @@ fn instances(view: &MeshView, service: &NamespacedName, host: &str) -> Vec<Insta
     };
     let node = NodeKey::Service(service.clone());
     let health_of = |workload: &str| view.diagnosis.instance(&node, workload);
-    let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
+    let described = view.catalog.description(service).map_or_default(|service| service.endpoints.as_slice());
     let mut instances: Vec<_> = described
         .iter()
         .map(|endpoint| {

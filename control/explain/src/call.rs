@@ -111,7 +111,7 @@ impl<'a> Target<'a> {
         let instance = compiled.find_instance(&name, port, namespace);
         let (name, port) = instance.as_ref().map_or((name, port), |one| (one.host.name().to_owned(), one.port));
         let host = compiled.find_host(&name, namespace);
-        let ports = host.map(ServiceHost::ports).unwrap_or_default();
+        let ports = host.map_or_default(ServiceHost::ports);
         let protocol_of = |port| ports.iter().find(|(own, _)| *own == port).map(|(_, protocol)| *protocol);
         // The proxies detect the protocol of an undeclared port, and the routes for HTTP then apply.
         let is_http = |port| match protocol_of(port) {

@@ -48,7 +48,7 @@ impl Walk<'_> {
         route: &str,
     ) {
         let compiled = self.proxies.compiled;
-        let text = cluster_text(name) + &percent.map(|percent| format!(" ({percent} %)")).unwrap_or_default();
+        let text = cluster_text(name) + &percent.map_or_default(|percent| format!(" ({percent} %)"));
         self.explanation.destinations.push(text.clone());
         let found = match xds.cluster(name) {
             Ok(found) => found,
@@ -121,7 +121,7 @@ impl Walk<'_> {
         endpoints: &[EndpointConfig],
         request: Option<&RequestHead>,
     ) {
-        let unhealthy = self.proxies.state(&xds.proxy).map(|state| &state.unhealthy[..]).unwrap_or_default();
+        let unhealthy = self.proxies.state(&xds.proxy).map_or_default(|state| &state.unhealthy[..]);
         let problem = |endpoint: &EndpointConfig| {
             let address = endpoint.address.to_string();
             let reported = unhealthy.iter().find(|one| one.address == address).map(|one| one.reason.as_str());
@@ -250,7 +250,7 @@ impl Walk<'_> {
     fn hypothetical_workload(&mut self, xds: &ProxyXds, to: &Destination<'_>, request: Option<&RequestHead>) {
         let Some(selector) = to.host.selector() else { return };
         let mut entry = WorkloadEntry { labels: selector.clone(), ..WorkloadEntry::default() };
-        entry.labels.extend(self.subset(to).map(|(_, labels)| labels.clone()).unwrap_or_default());
+        entry.labels.extend(self.subset(to).map_or_default(|(_, labels)| labels.clone()));
         let port = to.host.target_port(to.port, &entry).unwrap_or(to.port);
         let callee = self.proxies.of_workload(&to.host.id().name, &to.host.id().namespace, &entry, port);
         let identity = identity(&xds.proxy, self.proxies.compiled.trust_domain());

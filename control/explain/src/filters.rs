@@ -62,7 +62,7 @@ impl Walk<'_> {
             Some(rule) => format!("{name} allows it by {}", rule_text(rule)),
             None => format!("no policy of {name} denies it"),
         };
-        self.step(Stage::Authorization, Outcome::Ok, text, rule.map(|rule| policy(rule)).unwrap_or_default());
+        self.step(Stage::Authorization, Outcome::Ok, text, rule.map_or_default(|rule| policy(rule)));
         for rule in &result.auditing {
             self.step(
                 Stage::Authorization,

@@ -230,7 +230,7 @@ fn compare(
     (before.destinations != after.destinations && !after.destinations.is_empty()).then(|| {
         let route = after.steps.iter().find(|step| step.stage() == Stage::Route && !step.resource.is_empty());
         let text = format!("to {}, instead of {}", after.destinations.join(", "), before.destinations.join(", "));
-        (Effect::Rerouted, text, route.map(|step| step.resource.clone()).unwrap_or_default())
+        (Effect::Rerouted, text, route.map_or_default(|step| step.resource.clone()))
     })
 }
 

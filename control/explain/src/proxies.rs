@@ -185,7 +185,7 @@ pub(crate) fn workload_name(proxy: &Proxy) -> &str {
 pub(crate) fn display_name(proxy: &Proxy) -> String {
     let app = proxy.labels.get("app").or(proxy.labels.get(types::pod::WORKLOAD_LABEL));
     let app = app.map_or_else(|| workload_name(proxy), String::as_str);
-    let version = proxy.labels.get("version").map(|version| format!(" {version}")).unwrap_or_default();
+    let version = proxy.labels.get("version").map_or_default(|version| format!(" {version}"));
     format!("{}/{app}{version}", proxy.namespace)
 }
 

@@ -147,7 +147,7 @@ fn listener_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Vec<u16> {
 impl Callee {
     fn add(&mut self, call: &ReportedCall, port: u16, with_paths: bool) {
         let id = SpiffeId::parse(&call.principal).ok();
-        let principal = id.map(|id| id.to_string().trim_start_matches("spiffe://").to_owned()).unwrap_or_default();
+        let principal = id.map_or_default(|id| id.to_string().trim_start_matches("spiffe://").to_owned());
         if principal.is_empty() && !self.is_gateway {
             self.notes.insert(format!(
                 "WARNING: callers without an identity use port {port}, so a rule opens it to all plaintext. Give them a sidecar, and remove it."

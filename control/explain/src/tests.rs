@@ -124,7 +124,7 @@ fn steps(change: &str, call: &str) -> Result<Vec<ExplainStep>, ExplainError> {
 fn failure(change: &str, call: &str) -> String {
     let steps = steps(change, call).unwrap();
     let failed = steps.iter().find(|step| step.outcome() == Outcome::Failed);
-    failed.map(|step| format!("{} | {} | {}", step.text, step.resource, step.fix)).unwrap_or_default()
+    failed.map_or_default(|step| format!("{} | {} | {}", step.text, step.resource, step.fix))
 }
 
 #[test]

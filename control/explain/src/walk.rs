@@ -181,7 +181,7 @@ impl<'a> Walk<'a> {
         let compiled = self.proxies.compiled;
         let name = without_port(authority);
         let host = compiled.find_host(name, &xds.proxy.namespace);
-        let declared_by = host.map(|host| host.id().to_string()).unwrap_or_default();
+        let declared_by = host.map_or_default(|host| host.id().to_string());
         let virtual_host = table.routes.virtual_host_name(authority).unwrap_or_default();
         let is_blocked = route.is_some_and(|route| &*route.name == BLOCK_ALL_ROUTE);
         let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
@@ -511,8 +511,7 @@ impl<'a> Walk<'a> {
             Action::Forward(forward) => {
                 let clusters = forward_to(route, forward, head.as_ref(), tunnelled);
                 if !is_inbound(&clusters) {
-                    let timeout =
-                        forward.timeout.map(|limit| format!(", with a timeout of {limit:?}")).unwrap_or_default();
+                    let timeout = forward.timeout.map_or_default(|limit| format!(", with a timeout of {limit:?}"));
                     self.step(
                         Stage::Route,
                         Outcome::Ok,
@@ -570,7 +569,7 @@ fn forward_to<'r>(
             if let Some(host) = hosts.into_iter().flatten().next() {
                 head.headers.insert(HOST, host);
             }
-            let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let query = head.uri.query().map_or_default(|query| format!("?{query}"));
             let path = forward.path.as_ref().and_then(|rewrite| rewrite.apply(head.uri.path()).ok());
             if let Some(uri) = path.and_then(|path| format!("{path}{query}").parse().ok()) {
                 head.uri = uri;

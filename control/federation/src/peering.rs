@@ -75,7 +75,7 @@ impl Peering for PeeringService {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?.id)?;
         let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
         let trusted = peer.peering().learned().filter(|_| peer.peering().trust() == Trust::Trusted);
-        let digest = trusted.map(|state| state.digest.clone()).unwrap_or_default();
+        let digest = trusted.map_or_default(|state| state.digest.clone());
         Ok(Response::new(ConfirmTrustBundleResponse { digest, acknowledged }))
     }
 }

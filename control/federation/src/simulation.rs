@@ -157,7 +157,7 @@ impl World {
                 if other.problem(own.name).is_none() {
                     return Ok(());
                 }
-                std::mem::swap(&mut own, &mut other);
+                (own, other) = (other, own);
                 continue;
             };
             let word_after = |text| problem.split_once(text)?.1.split([' ', '\'']).next();
@@ -173,7 +173,7 @@ impl World {
                     other.remove_rival_of(own);
                     other.apply(own, 0);
                 }
-                std::mem::swap(&mut own, &mut other);
+                (own, other) = (other, own);
             } else {
                 rejoin([other, own], trust_domain.to_owned())?;
             }

@@ -116,7 +116,7 @@ impl Row {
     /// What is wrong with the setting `name`. `value` is what [`Self::parse`] has made of its `text`.
     pub(crate) fn findings(&self, field: &str, name: &str, text: &str, value: Option<&AnyValue>) -> Vec<Finding> {
         if let Some(value) = value {
-            return value.downcast_ref::<Arc<Snippet>>().map(|snippet| snippet.findings(field)).unwrap_or_default();
+            return value.downcast_ref::<Arc<Snippet>>().map_or_default(|snippet| snippet.findings(field));
         }
         let (message, suggestion) = match self.form {
             Form::Harmless => return Vec::new(),

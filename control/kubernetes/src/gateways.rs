@@ -101,7 +101,7 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
         let mut retries = HashMap::<Id, (Revision, Instant)>::new();
         loop {
             let compiled = configuration.borrow_and_update().clone();
-            let gateways = compiled.map(|compiled| deployed_gateways(&compiled)).unwrap_or_default();
+            let gateways = compiled.map_or_default(|compiled| deployed_gateways(&compiled));
             let mut failed = failures.borrow().clone();
             failed.retain(|id, _| gateways.iter().any(|one| one.gateway.id() == id));
             retries.retain(|id, (_, at)| failed.contains_key(id) && Instant::now() < *at);

@@ -193,7 +193,7 @@ impl Sessions {
 /// The sign-outs under a key, and the revision of their last change, or 0. A `serializable` read needs no quorum.
 async fn sign_outs(store: &Client, key: &str, serializable: bool) -> Result<(SignOuts, i64), ClientError> {
     let found = store.get(Get { serializable, ..Get::key(key.to_owned()) }).await?;
-    Ok(found.kvs.first().map(|kv| (SignOuts::decode(&kv.value), kv.mod_revision.get())).unwrap_or_default())
+    Ok(found.kvs.first().map_or_default(|kv| (SignOuts::decode(&kv.value), kv.mod_revision.get())))
 }
 
 /// Adds sessions to the sign-outs under a key.

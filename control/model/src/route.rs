@@ -103,7 +103,7 @@ impl HttpRoute {
         let Some(Source { resource, field }) = conflict.map(|earlier| &earlier.source) else {
             return self.policies.push(policy);
         };
-        let resource = resource.as_ref().map(ToString::to_string).unwrap_or_default();
+        let resource = resource.as_ref().map_or_default(ToString::to_string);
         let message = format!("{field} of {resource} differs for the same route, and no request can pass both");
         self.close(Cause::Unenforceable, Reason::new(policy.source, message));
     }

@@ -85,7 +85,7 @@ impl EdgeKey {
             destination: Some(self.destination.clone()),
             mutual_tls: self.mutual_tls,
             inbound: self.inbound,
-            reporter_host: self.reporter_host.as_ref().map(ToString::to_string).unwrap_or_default(),
+            reporter_host: self.reporter_host.as_ref().map_or_default(ToString::to_string),
             route: self.route.clone(),
             ..Edge::default()
         }

@@ -122,7 +122,7 @@ impl ProxyReports {
             unhealthy: unhealthy.collect(),
             handshakes: report.handshakes.as_ref().map(|all| Handshakes { error: truncate(&all.error), ..*all }),
             host: host.to_owned(),
-            owner: report.workload.as_ref().map(|workload| truncate(&workload.owner)).unwrap_or_default(),
+            owner: report.workload.as_ref().map_or_default(|workload| truncate(&workload.owner)),
             ..ObservedProxy::default()
         };
         let reported = LastReport {
@@ -219,7 +219,7 @@ impl ProxyReports {
         };
         let ignored = |resource: &String| format!("{resource} is ignored, because only the built-in proxy enforces it");
         let observed = |state: ProxyState, reported: Option<&LastReport>| {
-            let mut proxy = reported.map(LastReport::observed).unwrap_or_default();
+            let mut proxy = reported.map_or_default(LastReport::observed);
             proxy.problems.extend(state.unenforced.iter().map(closed).chain(state.ignored.iter().map(ignored)));
             ObservedProxy { state: Some(state), member: member.to_owned(), ..proxy }
         };

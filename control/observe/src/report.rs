@@ -285,7 +285,7 @@ pub fn unix_time() -> Duration {
 pub(crate) fn reporter_workload(spiffe_id: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
     let namespace_and_name = spiffe_id.service_account();
     let (namespace, service_account) =
-        namespace_and_name.map(|(namespace, name)| (namespace.to_string(), name.to_string())).unwrap_or_default();
+        namespace_and_name.map_or_default(|(namespace, name)| (namespace.to_string(), name.to_string()));
     TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }
 }
 

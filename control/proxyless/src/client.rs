@@ -129,7 +129,7 @@ fn make_fractions_independent(routes: &mut [Route]) {
 }
 
 fn route(mut sidecar: Route, target: &str, builder: &mut TranslationBuilder<'_>) -> Vec<Route> {
-    let matches = sidecar.r#match.map(|matched| route_match::translate(&matched, target)).unwrap_or_default();
+    let matches = sidecar.r#match.map_or_default(|matched| route_match::translate(&matched, target));
     if matches.is_empty() {
         return Vec::new();
     }

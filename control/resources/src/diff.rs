@@ -67,7 +67,7 @@ fn compare_lists(field: &str, before: &[Value], after: &[Value], changes: &mut V
 }
 
 fn replaced(field: String, before: Option<&Value>, after: Option<&Value>) -> FieldChange {
-    let [before, after] = [before, after].map(|value| value.map(Value::to_string).unwrap_or_default());
+    let [before, after] = [before, after].map(|value| value.map_or_default(Value::to_string));
     FieldChange { field, before, after }
 }
 

@@ -51,7 +51,7 @@ impl RolloutController<'_> {
             let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
             let all = if needs_reports { Some(self.rollouts.observer.all_proxies().await) } else { None };
             self.tenure.report(all.as_ref().is_none_or(|all| observe::majority_responds(&all.members)));
-            let gateways = all.map(gateway_service_accounts).unwrap_or_default();
+            let gateways = all.map_or_default(gateway_service_accounts);
             let evaluations: Vec<_> = rollouts.iter().map(|rollout| self.evaluate(rollout, &gateways)).collect();
             let results: Vec<_> = stream::iter(evaluations).buffer_unordered(CONCURRENT_QUERIES).collect().await;
             results.into_iter().collect::<Result<(), _>>()?;

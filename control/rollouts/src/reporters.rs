@@ -77,7 +77,7 @@ impl<'a> Reporters<'a> {
 
     /// The scopes that the reporter of an outbound edge is in.
     fn scopes(&self, edge: &Edge) -> impl Iterator<Item = Scope> {
-        let namespace = edge.source.as_ref().map(|source| source.namespace.clone()).unwrap_or_default();
+        let namespace = edge.source.as_ref().map_or_default(|source| source.namespace.clone());
         let by_identity =
             if namespace == self.namespace { Scope::ServiceAccount(caller(edge)) } else { Scope::Namespace(namespace) };
         let by_host = (!edge.reporter_host.is_empty()).then(|| Scope::Host(edge.reporter_host.clone()));
@@ -123,7 +123,7 @@ fn caller(edge: &Edge) -> String {
 }
 
 fn service_account(peer: Option<&TrafficPeer>) -> String {
-    peer.map(|peer| format!("{}/{}", peer.namespace, peer.service_account)).unwrap_or_default()
+    peer.map_or_default(|peer| format!("{}/{}", peer.namespace, peer.service_account))
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn add_message(file: &FileDescriptorProto, index: i32, message: &DescriptorProto
         lines.push(format!("\nValues of `{}`:\n", enumeration.name()));
         for (position, value) in (0..).zip(&enumeration.value) {
             let text = comment(file, &[MESSAGES, index, NESTED_ENUMS, nested, MEMBERS, position]);
-            lines.push(format!("- `{}`{}", value.name(), text.map(|text| format!(": {text}")).unwrap_or_default()));
+            lines.push(format!("- `{}`{}", value.name(), text.map_or_default(|text| format!(": {text}"))));
         }
     }
 }

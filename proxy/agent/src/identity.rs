@@ -117,7 +117,7 @@ pub enum IdentityError {
     /// The join token was used, has expired or was revoked.
     #[error(
         "the token{} was used, has expired or was revoked; make another: meshstore cluster token create {} > {}",
-        .file.as_ref().map(|file| format!(" in {}", file.display())).unwrap_or_default(),
+        .file.as_ref().map_or_default(|file| format!(" in {}", file.display())),
         short_identity(.id), .file.as_ref().map_or("token".into(), |file| file.display().to_string())
     )]
     TokenRejected {

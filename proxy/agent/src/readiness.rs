@@ -50,7 +50,7 @@ impl Readiness {
         let Some(probe) = probe else {
             self.ready.send_replace(true);
             self.problems.set(ProblemSource::Readiness, None);
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await
         };
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         let limit = seconds(probe.timeout_seconds);

@@ -141,7 +141,7 @@ impl Servers {
             configured: configured.to_vec(),
             host_dir: proxy.and_then(|config| config.host_dir.clone()),
             node_agent: proxy.and_then(|config| config.node_agent.clone()),
-            last_error: proxy.map(|config| config.last_error.clone()).unwrap_or_default(),
+            last_error: proxy.map_or_default(|config| config.last_error.clone()),
             known: Mutex::new(KnownServers { discovered, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),

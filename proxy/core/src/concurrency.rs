@@ -23,7 +23,9 @@ impl ClientConcurrency {
     pub(crate) fn acquire(self: &Arc<Self>, limit: &Arc<str>, client: IpAddr, max: u32) -> Option<ConcurrencyPermit> {
         let key = (limit.clone(), types::host_prefix(client));
         let count = *self.0.lock().entry(key.clone()).and_modify(|count| *count += 1).or_insert(1);
-        Some(ConcurrencyPermit(self.clone(), key)).filter(|_| count <= max)
+        // A permit that is dropped here takes its count back.
+        let permit = ConcurrencyPermit(self.clone(), key);
+        (count <= max).then_some(permit)
     }
 }
 

@@ -81,8 +81,8 @@ impl ListenerGeneration {
     /// A TLS context that the `earlier` version has keeps its server, with its sessions and with the last valid content
     /// of its files. Only the server names that differ are visited.
     fn new(config: Arc<ListenerConfig>, earlier: Option<&Self>, shared: &Arc<ProxyShared>) -> Self {
-        let mut tls = earlier.map(|earlier| earlier.tls.clone()).unwrap_or_default();
-        let mut secret_names = earlier.map(|earlier| earlier.secret_names.clone()).unwrap_or_default();
+        let mut tls = earlier.map_or_default(|earlier| earlier.tls.clone());
+        let mut secret_names = earlier.map_or_default(|earlier| earlier.secret_names.clone());
         let mut contexts: Vec<_> = earlier.iter().flat_map(|old| &old.ca_files).map(|(key, _)| key.clone()).collect();
         let added = config.without_server_names_of(earlier.map(|earlier| &*earlier.config));
         for context in added.tls_contexts().cloned().map(Arc::new) {

@@ -209,7 +209,7 @@ pub(crate) async fn serve(
     client: impl ByteStream,
     attempt: ConnectAttempt,
 ) {
-    let name = attempt.cluster.as_ref().map(|cluster| cluster.config.name.clone()).unwrap_or_default();
+    let name = attempt.cluster.as_ref().map_or_default(|cluster| cluster.config.name.clone());
     let mut report = ConnectionReporter::begin(shared, worker, config, downstream, &name);
     report.attempted(&attempt);
     match attempt.outcome {

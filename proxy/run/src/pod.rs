@@ -244,7 +244,7 @@ impl Redirect {
         let not_redirected = self.inbound_rules("goto learn_address");
         let outbound = self.outbound_rules(name_servers);
         let ipv4 = self.addresses.iter().find(|address| address.is_ipv4());
-        let [to_application, from_caller] = ipv4.map(|pod| original_source_rules(uid, *pod)).unwrap_or_default();
+        let [to_application, from_caller] = ipv4.map_or_default(|pod| original_source_rules(uid, *pod));
         format!(
             "add table inet meshstore
              delete table inet meshstore

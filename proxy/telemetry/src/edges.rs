@@ -88,11 +88,11 @@ pub(crate) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let unless_equal =
         |name: Option<&String>, label: &str| name.filter(|name| *name != label).cloned().unwrap_or_default();
     TrafficPeer {
-        owner: names.map(|names| names.workload.clone()).unwrap_or_default(),
+        owner: names.map_or_default(|names| names.workload.clone()),
         canonical_service: unless_equal(names.map(|names| &names.service), app),
         canonical_revision: unless_equal(names.map(|names| &names.revision), &workload.version),
         namespace: service_account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
-        service_account: service_account.map(|(_, service_account)| service_account.to_string()).unwrap_or_default(),
+        service_account: service_account.map_or_default(|(_, service_account)| service_account.to_string()),
         app: app.to_owned(),
         version: workload.version.clone(),
         service: String::new(),

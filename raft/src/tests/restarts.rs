@@ -144,7 +144,7 @@ async fn member_to_be_killed() {
         let raft = raft.clone();
         let round = round.clone();
         tasks.spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let command = format!("{round}.{task}.{number}");
                 raft.propose(Bytes::from(command.clone())).await.unwrap();
                 println!("{ACKNOWLEDGED}{command}");

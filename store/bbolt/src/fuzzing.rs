@@ -54,12 +54,12 @@ pub fn file(bytes: &[u8]) {
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
     let pages = corrupted.len() / PAGE_BYTES;
-    for mutation in bytes.chunks_exact(MUTATION_BYTES) {
+    for mutation in bytes.as_chunks::<MUTATION_BYTES>().0 {
         let page = usize::from(mutation[0]) % pages;
         let field = usize::from(u16::from_be_bytes([mutation[1], mutation[2]])) % PAGE_BYTES;
         corrupted[page * PAGE_BYTES + field] = mutation[3];
     }
-    for meta in corrupted.chunks_exact_mut(PAGE_BYTES).take(2) {
+    for meta in corrupted.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().take(2) {
         let checked = HEADER_BYTES..HEADER_BYTES + META_BYTES - size_of::<u64>();
         let checksum = fnv1a(&meta[checked.clone()]).to_le_bytes();
         meta[checked.end..checked.end + checksum.len()].copy_from_slice(&checksum);

@@ -17,7 +17,7 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
 
 /// The encoded length of a number.
 pub(crate) fn length(value: u64) -> usize {
-    (u64::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
+    (value | 1).bit_width().div_ceil(7) as usize
 }
 
 /// Decodes a number at the front of `input`. `None` if it is truncated or too large.

@@ -15,7 +15,7 @@ const WRITERS: usize = 4;
 
 /// Puts one key after another, and records the acknowledged ones.
 async fn write(client: Client, writer: usize, acknowledged: Arc<Mutex<BTreeSet<String>>>) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let key = format!("{writer}/{number:06}");
         if client.put(Put::new(key.clone(), key.clone())).await.is_ok() {
             acknowledged.lock().unwrap().insert(key);

@@ -105,7 +105,7 @@ async fn serve<F: Future<Output = BoxResponse> + Send>(
                     let response = response.clone();
                     async move {
                         let (head, body) = request.into_parts();
-                        let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
+                        let body = body.collect().await.map_or_default(Collected::to_bytes);
                         Ok::<_, Infallible>(response(head, body).await)
                     }
                 });

@@ -163,7 +163,7 @@ async fn respond(
     let directives =
         head.headers.get("x-do").and_then(|directives| directives.to_str().ok()).unwrap_or_default().to_owned();
     let body_bytes = body.collect().await.map_or(0, |body| body.to_bytes().len());
-    let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+    let path = head.uri.path_and_query().map_or_default(ToString::to_string);
     let mut seen = headers(&head.headers);
     let is_grpc = head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc");
     // These requests are equivalent with and without `content-length`.

@@ -82,7 +82,6 @@ async fn progress(cluster: &Cluster, after: &str) {
     .await;
 }
 
-#[expect(clippy::print_stdout, reason = "it measures how far below the limit the proxies stay")]
 async fn holds_with(proxies: u16) {
     let Some([mut cluster]) = Cluster::several([3]).await else { return };
     cluster.apply(&format!(

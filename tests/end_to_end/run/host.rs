@@ -100,7 +100,6 @@ impl Host {
     }
 
     /// Repeats a command until it prints this text.
-    #[expect(clippy::print_stdout, reason = "a failed test prints the actual output")]
     pub(crate) async fn expect(&self, command: &str, expected: &str) {
         let prints = || async {
             let output = self.run(command).await;

@@ -157,8 +157,8 @@ impl Cluster {
         for at in 0..names.len() {
             cluster.spawn(at);
         }
-        for at in 0..names.len() {
-            listening(cluster.members[at].etcd).await;
+        for member in &cluster.members {
+            listening(member.etcd).await;
         }
         cluster
     }

@@ -3,13 +3,6 @@
 //! - A test fails if a process logs a panic. Start programs by [`Process`] or [`output`], or give them a [`Log`].
 //! - The harness has no time limit for a test. nextest stops a test that hangs, as `.config/nextest.toml` says.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a harness fails a test by panicking, and prints diagnostics"
-)]
-
 pub mod certificates;
 mod cluster;
 pub mod commands;

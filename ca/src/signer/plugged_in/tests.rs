@@ -175,7 +175,7 @@ async fn an_unusable_ca_is_rejected_with_the_reason() {
         let error = setup.issuer.plug_in(external, String::new()).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{reason}: {error}");
     }
-    assert!(setup.log.rows() == before);
+    assert_eq!(setup.log.rows(), before);
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ impl HttpService {
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, http::Error> {
         let target = if original.path.starts_with('/') { &original.path } else { "/" };
-        let body = body.map(|body| body.bytes).unwrap_or_default();
+        let body = body.map_or_default(|body| body.bytes);
         let mut headers = Headers::default();
         for (name, value) in original.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
             headers.append(HeaderName::try_from(name)?, value);

@@ -383,7 +383,7 @@ impl HttpBody for ChargedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.call.running.lock().as_ref().map(|running| running.body.size_hint()).unwrap_or_default()
+        self.call.running.lock().as_ref().map_or_default(|running| running.body.size_hint())
     }
 }
 

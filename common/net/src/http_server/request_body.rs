@@ -372,7 +372,7 @@ mod tests {
             }
             let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
             let ended = tokio::time::timeout(Duration::from_hours(1), next).await;
-            let text = ended.ok().flatten().map(|frame| frame.expect_err("an error").to_string()).unwrap_or_default();
+            let text = ended.ok().flatten().map_or_default(|frame| frame.expect_err("an error").to_string());
             assert_eq!(text.contains("did not arrive completely within 60s"), is_rejected, "{kind:?} {bytes:?} {text}");
         }
     }

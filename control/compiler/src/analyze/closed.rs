@@ -124,7 +124,7 @@ fn adopted(class: Class<'_>) -> StoredResource {
     let parameters =
         class.parameters().map(|Id { namespace, name, .. }| TypedReference { namespace, name, ..<_>::default() });
     let spec = Spec::IngressClass(IngressClass { controller: NGINX_CONTROLLER.to_owned(), parameters });
-    let annotations = class.stored.map(|stored| stored.resource.annotations.clone()).unwrap_or_default();
+    let annotations = class.stored.map_or_default(|stored| stored.resource.annotations.clone());
     let resource = Resource { annotations, ..Resource::new(Id::new(Kind::IngressClass, "", class.name), spec) };
     let revision = class.snapshot.revision;
     StoredResource::new(resource, class.stored.map_or(revision, |stored| stored.created), revision)

@@ -63,7 +63,7 @@ pub(super) fn listeners(context: &MeshContext, proxy: &Proxy) -> Vec<Listener> {
         let ports = if inbound.app_port == ANY_PORT { [ANY_PORT; 2] } else { [inbound.app_port, inbound.port] };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol, proxy);
         let services: Vec<_> = serving(registry, proxy, inbound).collect();
-        let service = services.first().map(|(host, _)| host.name.clone()).unwrap_or_default();
+        let service = services.first().map_or_default(|(host, _)| host.name.clone());
         let role = ListenerRole::Inbound { app_port: inbound.app_port, service };
         let chains = protocol_detection::chains(protocol, accepts, serve);
         let mut listener = Listener::new(Source::default(), (inbound.bind, inbound.port).into(), role, chains);

@@ -52,7 +52,7 @@ proptest! {
     ) {
         let mut known = Dependents::new(Mesh::new(mesh(""), None), &trust_domain());
         for (row, spec) in steps {
-            let text = spec.map(|spec| resource(&RESOURCES[row], spec)).unwrap_or_default();
+            let text = spec.map_or_default(|spec| resource(&RESOURCES[row], spec));
             let changed = read(&text);
             let mut after = with(&known.mesh().snapshot, &text);
             if spec.is_none() {

@@ -270,7 +270,7 @@ fn load_table(body: &proto::google::protobuf::Any) -> Result<(), XdsError> {
 
 /// The filter once for each of its rules, with only that rule and with its source. A filter without rules is one part.
 fn parts(mut filter: Filter) -> Vec<(Source, Filter)> {
-    let rules = Arc::make_mut(&mut filter.kind).rules_mut().map(std::mem::take).unwrap_or_default();
+    let rules = Arc::make_mut(&mut filter.kind).rules_mut().map_or_default(std::mem::take);
     if rules.is_empty() {
         return vec![(filter.source.clone(), filter)];
     }

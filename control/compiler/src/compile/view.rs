@@ -206,7 +206,7 @@ impl ClusterView {
         // each host, and shares the memory of those that are equal.
         let other = (**selection == HostSelection::All).then(|| inputs.caches.view_of_all_hosts.lock().upgrade());
         let base = earlier.or(other.as_ref().and_then(Option::as_deref));
-        let mut hosts = base.map(|base| base.hosts.clone()).unwrap_or_default();
+        let mut hosts = base.map_or_default(|base| base.hosts.clone());
         let incremental = earlier
             .and_then(|earlier| Some((earlier.changed_hosts(selection, changes)?, earlier.common.reads.clone())));
         let (names, mut common) = incremental.unwrap_or_else(|| {
@@ -241,8 +241,8 @@ impl ClusterView {
         let selected = same_selection.map_or_else(|| selection.reads(), |earlier| earlier.selected.reads.clone());
         Self {
             selection: selection.clone(),
-            clusters: replaced(&base.map(|base| base.clusters.clone()).unwrap_or_default(), clusters),
-            endpoints: replaced(&base.map(|base| base.endpoints.clone()).unwrap_or_default(), endpoints),
+            clusters: replaced(&base.map_or_default(|base| base.clusters.clone()), clusters),
+            endpoints: replaced(&base.map_or_default(|base| base.endpoints.clone()), endpoints),
             hosts,
             selected: Dependencies::new(selected, changes),
             common: Dependencies::new(common, changes),

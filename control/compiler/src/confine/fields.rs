@@ -263,7 +263,7 @@ impl<'a> Pruning<'a> {
         let is_covered =
             |unnamed: &[WithheldField]| unnamed.iter().any(|one| one.reaches_own_proxies <= reaches_own_proxies);
         if unnamed.is_none_or(|unnamed| row.is_protection && !is_covered(unnamed)) {
-            let exemption = row.exempt.map(|bound| format!(" unless it {bound}")).unwrap_or_default();
+            let exemption = row.exempt.map_or_default(|bound| format!(" unless it {bound}"));
             self.removed.push(WithheldField {
                 path: if unnamed.is_some() { "spec" } else { path }.to_owned(),
                 reaches_own_proxies,

@@ -133,7 +133,7 @@ impl<'a> HostOwners<'a> {
             host: host.to_owned(),
             istio: istio.map(|owner| (owner.id, owner.entries(snapshot, host, self.namespace, &self.serves))),
             ingress: self.class.map(|class| HostOwner::of(class, host)).filter(|owner| owner.namespace.is_some()),
-            listeners: listeners.map(Vec::as_slice).unwrap_or_default(),
+            listeners: listeners.map_or_default(Vec::as_slice),
         }
     }
 

@@ -41,7 +41,7 @@ impl Mesh {
     /// As [`Self::new`]. This stage knows nothing of xDS, so `load` measures the routes for it.
     pub(crate) fn with_quota(snapshot: Snapshot, earlier: Option<&Self>, load: RouteLoader) -> Self {
         let mut mesh = Self::without_quota(snapshot, earlier);
-        let mut quota = earlier.map(|earlier| earlier.quota.clone()).unwrap_or_default();
+        let mut quota = earlier.map_or_default(|earlier| earlier.quota.clone());
         let stale = match earlier.and_then(|earlier| mesh.changes.since(earlier.changes.generation())) {
             Some(changed) => quota.affected_by(&changed),
             None => [&mesh]

@@ -179,7 +179,7 @@ impl<'a> DescribedService<'a> {
         if !effective.iter().any(|rule| Arc::ptr_eq(rule, stored)) {
             return None;
         }
-        let mut effects = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
+        let mut effects = rule.traffic_policy.as_ref().map_or_default(policy_settings);
         if !rule.subsets.is_empty() {
             let names: Vec<_> = rule.subsets.iter().map(|subset| &*subset.name).collect();
             effects.push(format!("can route to the subsets {}", names.join(", ")));
@@ -217,7 +217,7 @@ impl<'a> DescribedService<'a> {
         if stored.id().namespace == ROOT_NAMESPACE && policy.labels().is_some() {
             return None;
         }
-        let mode = policy.mtls.as_ref().map(|mtls| mtls.mode).unwrap_or_default();
+        let mode = policy.mtls.as_ref().map_or_default(|mtls| mtls.mode);
         let accepts = match mode {
             MutualTlsMode::Strict => "Requires mutual TLS (STRICT)",
             MutualTlsMode::Permissive => "Accepts mutual TLS and plaintext (PERMISSIVE)",
@@ -262,7 +262,7 @@ impl<'a> DescribedService<'a> {
             1 => "its rule".to_owned(),
             count => format!("one of its {count} rules"),
         };
-        let provider = policy.provider.as_ref().map(|provider| &*provider.name).unwrap_or_default();
+        let provider = policy.provider.as_ref().map_or_default(|provider| &*provider.name);
         let effect = match policy.action {
             Action::Allow if policy.rules.is_empty() => "Denies requests that no other policy allows".to_owned(),
             Action::Allow => format!("Allows requests that match {rules}; others need another policy"),

@@ -103,7 +103,7 @@ fn destinations(mesh: &Mesh, id: &Id, backends: &[Backend]) -> Vec<DestinationDe
 
 /// The label `version` by which a subset selects its workloads.
 fn version(mesh: &Mesh, id: &Id, host: &str, subset: &str) -> String {
-    let owner = mesh.registry.first(host).map(|host| host.namespace()).unwrap_or_default();
+    let owner = mesh.registry.first(host).map_or_default(|host| host.namespace());
     let rules = mesh.destination_rules.of(host, owner, &id.namespace);
     let subsets = MergedRules(&rules).subsets();
     let found = subsets.iter().find(|known| known.name == subset);

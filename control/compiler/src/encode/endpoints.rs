@@ -129,7 +129,7 @@ pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAs
             // Among the preferred endpoints, an unready one would make a share of the calls fail over.
             tier = host.topology().labels().len();
         }
-        let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
+        let distance = setting.as_ref().map_or_default(|setting| setting.distance(&caller.labels, workload));
         priorities.entry((tier, distance)).or_default().entry(workload.locality()).or_default().push(endpoint);
     }
     let distribute = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
@@ -290,7 +290,7 @@ pub(crate) fn telemetry_metadata(name: &str, namespace: &str, workload: &Workloa
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label([CANONICAL_NAME_LABEL, "app"]);
     let version = version_of(workload);
-    let names = WorkloadNames::of_pod(&workload.labels).map(|names| format!(";{names}")).unwrap_or_default();
+    let names = WorkloadNames::of_pod(&workload.labels).map_or_default(|names| format!(";{names}"));
     ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};{names}")))]))
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn encode(listeners: &[Confined<Listener>], context: &MeshContext, pr
         let for_udp = listener.destinations().filter(|_| listener.is_udp);
         encoded.clusters.extend(for_udp.filter_map(|destination| udp::cluster(destination, context, proxy)));
         if has_catch_all && listener.is_inbound() {
-            of_pod.push((Some(listener.address.port()).filter(|_| !is_catch_all(listener)), wire));
+            of_pod.push(((!is_catch_all(listener)).then_some(listener.address.port()), wire));
         } else {
             encoded.listeners.push(wire);
         }
@@ -197,7 +197,7 @@ impl ListenerEncoder<'_> {
         let is_http = chain.carries(Traffic::Requests);
         wire::FilterChain {
             name: chain.name.clone(),
-            filter_chain_match: Some(matches).filter(|_| chain.matches != ChainMatch::default()),
+            filter_chain_match: (chain.matches != ChainMatch::default()).then_some(matches),
             filters: filters.map(filter).collect(),
             transport_socket: chain.tls.as_ref().map(|settings| tls::downstream(settings, is_http, self.proxy)),
             ..Default::default()

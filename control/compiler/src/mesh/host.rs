@@ -185,7 +185,7 @@ impl Host {
 
     /// Which of its endpoints a pod calls.
     pub(crate) fn topology(&self) -> Topology {
-        self.stored.spec::<Service>().map(|service| service.kube_proxy.topology).unwrap_or_default()
+        self.stored.spec::<Service>().map_or_default(|service| service.kube_proxy.topology)
     }
 
     /// The target of an `ExternalName` Service.
@@ -247,7 +247,7 @@ impl Host {
 
     fn declared_endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
         record_read(|| Read::Workloads(self.name.clone()));
-        let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
+        let listed = self.stored.spec::<ServiceEntry>().map_or_default(|entry| &entry.endpoints[..]);
         let listed = listed.iter().map(|endpoint| (None, endpoint));
         let selected = self.selected().filter(|(_, workload)| !workload.is_terminating());
         listed.chain(selected.map(|(id, workload)| (Some(id), workload))).collect()

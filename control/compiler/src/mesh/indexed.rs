@@ -61,7 +61,7 @@ impl Mesh {
             quota: Arc::default(),
             route_listeners: Collection::default(),
             route_counts: OrderedMap::default(),
-            changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
+            changes: earlier.map_or_default(|earlier| earlier.changes.clone()),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
         // are stale there too, so indexing starts from scratch.

@@ -57,7 +57,7 @@ impl Snapshot {
     /// `earlier` is the version that it replaces, if that was valid.
     pub fn claims_of(&self, next: &StoredResource, earlier: Option<(&Resource, &Claims)>, now: SystemTime) -> Claims {
         let earlier = earlier.filter(|(resource, _)| resource.has_proxies_of(&next.resource));
-        let kept = earlier.map(|(resource, _)| resource.claimed_hosts()).unwrap_or_default();
+        let kept = earlier.map_or_default(|(resource, _)| resource.claimed_hosts());
         let is_synced = next.resource.is_from_kubernetes();
         let update = (next.created != next.modified && (is_synced || next.is_by_editor))
             .then(|| Claim { time: is_synced.then(|| types::rfc3339(now)), revision: next.modified.get() });

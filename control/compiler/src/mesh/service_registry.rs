@@ -338,7 +338,7 @@ impl ServiceRegistry {
     /// All hosts with this FQDN.
     pub(crate) fn named(&self, name: &str) -> &[Arc<Host>] {
         record_read(|| Read::Host(name.to_owned()));
-        self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
+        self.hosts.get(name).map_or_default(Vec::as_slice)
     }
 
     /// Whether the service registry has more than `count` names.

@@ -32,7 +32,7 @@ impl<'a> SidecarScope<'a> {
         let of_mesh = snapshot.mesh_config.outbound_traffic_policy.as_ref().map(|policy| policy.mode);
         Self {
             namespace,
-            egress: found.map(|(_, sidecar)| &sidecar.egress[..]).unwrap_or_default(),
+            egress: found.map_or_default(|(_, sidecar)| &sidecar.egress[..]),
             mode: own.map(|policy| policy.mode).or(of_mesh).unwrap_or(OutboundTrafficMode::AllowAny),
             egress_proxy: found.and_then(|(id, _)| Some((id, own?.egress_proxy.as_ref()?))),
         }

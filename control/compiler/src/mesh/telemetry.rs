@@ -79,7 +79,7 @@ impl AppliedTelemetry<'_> {
     /// The tracing settings for one side of the proxy. `None` if requests are not traced.
     pub(crate) fn traces(&self, side: Side) -> Option<TracingSettings> {
         let settings = &self.snapshot.mesh_config;
-        let defaults = settings.default_providers.as_ref().map(|providers| &providers.tracing[..]).unwrap_or_default();
+        let defaults = settings.default_providers.as_ref().map_or_default(|providers| &providers.tracing[..]);
         let entries = self.resources.iter().flat_map(|telemetry| &telemetry.tracing);
         let mut entries = entries.filter(|entry| is_for(entry.r#match.as_ref(), side)).peekable();
         if entries.peek().is_none() && defaults.is_empty() && settings.enable_tracing != Some(true) {
@@ -104,7 +104,7 @@ impl AppliedTelemetry<'_> {
     /// has default providers.
     pub(crate) fn logs(&self, side: Side, all: &[String]) -> BTreeMap<String, Option<String>> {
         let defaults = self.snapshot.mesh_config.default_providers.as_ref();
-        let defaults = defaults.map(|defaults| &defaults.access_logging[..]).unwrap_or_default();
+        let defaults = defaults.map_or_default(|defaults| &defaults.access_logging[..]);
         if self.resources.iter().all(|telemetry| telemetry.access_logging.is_empty()) {
             let file = (defaults.is_empty() && !self.snapshot.mesh_config.access_log_file.is_empty()).then_some(ENVOY);
             return defaults.iter().map(String::as_str).chain(file).map(|name| (name.to_owned(), None)).collect();

@@ -78,7 +78,7 @@ impl VirtualServices {
     /// All virtual services that have exactly `host` among their hosts. The oldest first.
     pub(crate) fn of_host(&self, host: &str) -> &[Arc<StoredResource>] {
         record_read(|| Read::Host(host.to_owned()));
-        self.services.get(host).map(Vec::as_slice).unwrap_or_default()
+        self.services.get(host).map_or_default(Vec::as_slice)
     }
 
     /// `*` sorts before all letters.

@@ -43,9 +43,7 @@ impl Snapshot {
     pub(super) fn apply_visibility(&self, changed: &mut [ChangedResource]) {
         for stored in changed.iter_mut().flat_map(|change| change.before.iter_mut().chain(&mut change.after)) {
             let own = match &stored.resource.spec {
-                Spec::Service(_) => {
-                    stored.resource.annotations.get(EXPORT_TO).map(std::slice::from_ref).unwrap_or_default()
-                }
+                Spec::Service(_) => stored.resource.annotations.get(EXPORT_TO).map_or_default(std::slice::from_ref),
                 Spec::ServiceEntry(entry) => &entry.export_to,
                 Spec::VirtualService(service) => &service.export_to,
                 Spec::DestinationRule(rule) => &rule.export_to,
@@ -65,7 +63,7 @@ impl Snapshot {
 
 pub(super) fn namespace_labels(snapshot: &Snapshot, name: &str) -> BTreeMap<String, String> {
     let stored = snapshot.get(&Id::new(Kind::Namespace, "", name));
-    let mut labels = stored.map(|stored| stored.resource.labels.clone()).unwrap_or_default();
+    let mut labels = stored.map_or_default(|stored| stored.resource.labels.clone());
     labels.insert(NAME_LABEL.to_owned(), name.to_owned());
     labels
 }

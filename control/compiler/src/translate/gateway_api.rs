@@ -227,7 +227,7 @@ fn timing(api::Rule { timeouts, retry, .. }: &api::Rule<'_>, source: &Source) ->
         retries_max: spec.attempts.unwrap_or(2),
         conditions: [Retry::default().conditions, vec!["reset".to_owned()]].concat(),
         statuses: spec.codes.clone(),
-        attempt_timeout: of_attempt.map(|timeout| timeout.0).unwrap_or_default(),
+        attempt_timeout: of_attempt.map_or_default(|timeout| timeout.0),
         backoff: spec.backoff.map(|backoff| backoff.0),
         ..Retry::default()
     });

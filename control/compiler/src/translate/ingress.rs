@@ -175,7 +175,7 @@ impl Translation<'_> {
     }
 
     fn class_source(self) -> Source {
-        self.host.class.parameters().map(|id| source_of(&id).at("data")).unwrap_or_default()
+        self.host.class.parameters().map_or_default(|id| source_of(&id).at("data"))
     }
 
     /// A policy for each kind that is present. Its source is the first of its settings that the Ingress has as an

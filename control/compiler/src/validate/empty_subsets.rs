@@ -80,7 +80,7 @@ fn defined(id: &Id, rule: &DestinationRule, mesh: &Mesh) -> Vec<FieldError> {
 }
 
 fn routed(id: &Id, mesh: &Mesh) -> Vec<FieldError> {
-    let routes = mesh.snapshot.get(id).map(|stored| Translator::new(mesh).routes_of(stored)).unwrap_or_default();
+    let routes = mesh.snapshot.get(id).map_or_default(|stored| Translator::new(mesh).routes_of(stored));
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     for to in routes.backends().filter(|backend| backend.weight > 0).filter_map(Backend::destination) {

@@ -116,7 +116,7 @@ fn messages(diagnostics: &[Diagnostic]) -> Value {
     sorted.sort();
     let mut by_resource = Map::new();
     for Diagnostic { line, field, message, suggestion, resource, code, .. } in sorted {
-        let code = code.map(|code| format!(" [{code}]")).unwrap_or_default();
+        let code = code.map_or_default(|code| format!(" [{code}]"));
         let hint = if suggestion.is_empty() { suggestion } else { format!(" (hint: {suggestion})") };
         let text = format!("line {line}, {field}{code}: {message}{hint}");
         by_resource.entry(resource).or_insert(json!([])).as_array_mut().unwrap().push(text.into());

@@ -477,8 +477,7 @@ fn client_version(node: &Node) -> String {
         Some(UserAgentVersionType::UserAgentBuildVersion(build)) => build
             .version
             .as_ref()
-            .map(|version| format!("{}.{}.{}", version.major_number, version.minor_number, version.patch))
-            .unwrap_or_default(),
+            .map_or_default(|version| format!("{}.{}.{}", version.major_number, version.minor_number, version.patch)),
         None => String::new(),
     };
     let mut client = format!("{}/{version}", node.user_agent_name);

@@ -55,6 +55,6 @@ impl ConnectedProxies {
 
     /// The last revisions of the configuration, in order. Empty until this member has read it.
     pub fn revisions(&self) -> Vec<Revision> {
-        self.compiled.borrow().as_ref().map(|compiled| compiled.recent().to_vec()).unwrap_or_default()
+        self.compiled.borrow().as_ref().map_or_default(|compiled| compiled.recent().to_vec())
     }
 }

@@ -102,7 +102,7 @@ impl Planner {
     pub(super) fn per_object(&self, current: &[Option<Record>], before: &Snapshot) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
-            let [mut errors, warnings] = change.put.as_ref().map(ParsedResource::validate).unwrap_or_default();
+            let [mut errors, warnings] = change.put.as_ref().map_or_default(ParsedResource::validate);
             if !change.errors.is_empty() {
                 errors.clone_from(&change.errors);
             }
@@ -164,8 +164,7 @@ impl Planner {
                 .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
             let created = change.created.map(Revision::get).or_else(|| current?.status.created);
             let with_hosts = change.resource().filter(|resource| !resource.claimed_hosts().is_empty());
-            let claims =
-                with_hosts.map(|resource| self.stored(change, resource, current, before).claims).unwrap_or_default();
+            let claims = with_hosts.map_or_default(|resource| self.stored(change, resource, current, before).claims);
             let status = Status {
                 author: Some(self.attribution.author.clone()),
                 created,
@@ -221,7 +220,7 @@ impl Planner {
             never_valid: valid.is_none(),
             created: current.and_then(|record| record.status.created),
             restored_from_editor: false,
-            claims: current.map(|record| record.status.claims.clone()).unwrap_or_default(),
+            claims: current.map_or_default(|record| record.status.claims.clone()),
         };
         // A resource with an invalid name has no key.
         let has_key =

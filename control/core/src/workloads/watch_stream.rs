@@ -41,7 +41,7 @@ impl Watchers {
     }
 
     fn subscribe(&self, proxy: &SpiffeId) -> watch::Receiver<()> {
-        let namespace = proxy.service_account().map(|(namespace, _)| namespace.to_string()).unwrap_or_default();
+        let namespace = proxy.service_account().map_or_default(|(namespace, _)| namespace.to_string());
         let mut namespaces = self.0.lock();
         if !namespaces.contains_key(&namespace) {
             namespaces.retain(|_, streams| !streams.is_closed());

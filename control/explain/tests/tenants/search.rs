@@ -36,7 +36,7 @@ pub(crate) fn search<S: Strategy>(
     let property = RefCell::new(property);
     let witnesses = RefCell::new(Witnesses::default());
     let result = TestRunner::new(config).run(cases, |case| (*property.borrow_mut())(case, &mut witnesses.borrow_mut()));
-    let failure = result.err().map(|error| error.to_string()).unwrap_or_default();
+    let failure = result.err().map_or_default(|error| error.to_string());
     assert!(failure.is_empty(), "{failure}");
     for situation in situations {
         assert!(is_short || witnesses.borrow().0.contains(situation), "in no case {situation}");

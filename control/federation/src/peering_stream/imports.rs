@@ -60,7 +60,7 @@ impl Size {
     }
 
     fn replace(self, old: Option<&Import>, new: Self) -> Self {
-        let old = old.map(Self::of).unwrap_or_default();
+        let old = old.map_or_default(Self::of);
         Self { items: self.items - old.items + new.items, clusters: self.clusters - old.clusters + new.clusters }
     }
 }

@@ -156,7 +156,7 @@ mod tests {
             ("behind", Slack, true, "13"),
         ] {
             let next = Notification::next(&alerts(), receiver, protocol, is_resend_due, 100);
-            assert_eq!(next.map(|next| next.ids.concat()).unwrap_or_default(), expected, "{receiver} {protocol:?}");
+            assert_eq!(next.map_or_default(|next| next.ids.concat()), expected, "{receiver} {protocol:?}");
         }
     }
 

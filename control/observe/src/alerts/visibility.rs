@@ -33,7 +33,7 @@ pub(super) fn alerts(
         } else {
             // The summary of a mesh-wide problem may name the workloads of any namespace.
             problem.summary =
-                crate::problems::kinds::named(&problem.name).map(|kind| kind.condition.to_owned()).unwrap_or_default();
+                crate::problems::kinds::named(&problem.name).map_or_default(|kind| kind.condition.to_owned());
         }
         true
     });

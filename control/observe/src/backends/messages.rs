@@ -77,7 +77,7 @@ fn record(request: &AccessLogEntry) -> LogRecord {
         body: Some(AnyValue { value: Some(Value::StringValue(line(request))) }),
         attributes: attributes(request),
         trace_id: trace_id(&request.trace_id).unwrap_or_default(),
-        span_id: const_hex::decode_to_array::<_, 8>(&request.span_id).map(Vec::from).unwrap_or_default(),
+        span_id: const_hex::decode_to_array::<_, 8>(&request.span_id).map_or_default(Vec::from),
         ..LogRecord::default()
     }
 }
@@ -184,7 +184,7 @@ pub(super) fn metrics(metrics: &Metrics) -> ExportMetricsServiceRequest {
     }
     let metric = |(name, series): (&str, Vec<&Series>)| Metric {
         name: name.to_owned(),
-        description: series.first().map(|first| first.help.to_owned()).unwrap_or_default(),
+        description: series.first().map_or_default(|first| first.help.to_owned()),
         data: data(&series, times),
         ..Metric::default()
     };

@@ -261,7 +261,7 @@ impl<'a> CauseAnalysis<'a> {
             }
         };
         let parts: Vec<_> = causes.extract_if(.., is_explained).collect();
-        let towards = network.other_host.map(|other| format!(" to the host {other}")).unwrap_or_default();
+        let towards = network.other_host.map_or_default(|other| format!(" to the host {other}"));
         let reason = format!("has a slow network{towards}, which adds {} to a call", approximate(network.delay));
         causes.extend(RootCause::of_host(network.host, reason, &parts));
     }

@@ -160,7 +160,7 @@ impl<'a> CauseAnalysis<'a> {
         let Some(instances) = enumerate(cause.instances.clone(), "and").filter(|_| has_healthy) else {
             return String::new();
         };
-        let host = self.host_of(cause).map(|host| format!(" on the host {host}")).unwrap_or_default();
+        let host = self.host_of(cause).map_or_default(|host| format!(" on the host {host}"));
         format!(" at {instances}{host}")
     }
 
@@ -184,7 +184,7 @@ impl<'a> CauseAnalysis<'a> {
                 None => (format!("{name} is slow{place}: {reason}"), "delays"),
             },
             (Symptom::Hung, _) => {
-                let suspects = self.untimed_callees(node).map(|callees| format!(" ({callees})")).unwrap_or_default();
+                let suspects = self.untimed_callees(node).map_or_default(|callees| format!(" ({callees})"));
                 (format!("{name} hangs{place}{suspects}: {reason}"), "blocks")
             }
             (Symptom::Replies(Outcome::Denied | Outcome::Unauthenticated), _) => {

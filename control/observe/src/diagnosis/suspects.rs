@@ -160,7 +160,7 @@ mod tests {
             let changes: Vec<_> =
                 changes.iter().map(|(revision, time)| (*revision, time * MICROS_PER_SECOND)).collect();
             let suspects = Suspects::new(&changes, &(100 * MICROS_PER_SECOND..105 * MICROS_PER_SECOND));
-            suspects.map(|suspects| (suspects.revision(), suspects.to_string())).unwrap_or_default()
+            suspects.map_or_default(|suspects| (suspects.revision(), suspects.to_string()))
         };
         assert_eq!(sentence(&[(9, 104), (8, 103), (7, 102), (6, 101)]).1, "It began within 5 s of revisions 7, 8, 9.");
         assert_eq!(sentence(&[]), (0, String::new()));

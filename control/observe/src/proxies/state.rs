@@ -32,7 +32,7 @@ pub enum SyncStatus {
 impl SyncStatus {
     /// `revisions`: those of the configuration, in order.
     pub fn of(proxy: &ObservedProxy, revisions: &[i64]) -> Self {
-        let types = proxy.state.as_ref().map(|state| state.types.as_slice()).unwrap_or_default();
+        let types = proxy.state.as_ref().map_or_default(|state| state.types.as_slice());
         if proxy.disconnected_seconds > 0 {
             return Self::Disconnected;
         }

@@ -27,7 +27,7 @@ impl Observer {
         request: TapRequest,
         user: Option<Caller>,
     ) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
-        let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
+        let service = request.filter.as_ref().map_or_default(|filter| filter.service.clone());
         let limited = user
             .as_ref()
             .map(|user| user.id.clone())

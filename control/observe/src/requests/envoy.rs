@@ -86,7 +86,7 @@ impl Observer {
 
 /// Both are bounded, since each entry gets a copy.
 fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, TrafficPeer) {
-    (truncate(&log_name), truncated(node.as_ref().map(envoy_entry::workload).unwrap_or_default()))
+    (truncate(&log_name), truncated(node.as_ref().map_or_default(envoy_entry::workload)))
 }
 
 /// The entries of an access log, as far as the certificate of `identity` confirms them.

@@ -149,7 +149,7 @@ fn endpoint(tag: &str) -> TrafficPeer {
     let namespace = next();
     let app = next();
     let version = next();
-    let owner = types::pod::WorkloadNames::of_endpoint(tag).map(|names| names.workload).unwrap_or_default();
+    let owner = types::pod::WorkloadNames::of_endpoint(tag).map_or_default(|names| names.workload);
     TrafficPeer { namespace, app, version, workload, owner, ..TrafficPeer::default() }
 }
 

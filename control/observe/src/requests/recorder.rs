@@ -53,7 +53,7 @@ fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound:
     let mut source = source.cloned().unwrap_or_default();
     remove_instance(&mut source);
     source.service.clear();
-    (source, destination.map(|peer| peer.service.clone()).unwrap_or_default(), inbound)
+    (source, destination.map_or_default(|peer| peer.service.clone()), inbound)
 }
 
 /// Failures without a quiet period between them. Times are in microseconds of Unix time.

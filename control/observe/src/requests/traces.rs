@@ -122,7 +122,7 @@ fn summary(span: &Span, service: &str) -> TraceSpan {
         start: span.start_time_unix_nano / 1000,
         duration_micros: span.end_time_unix_nano.saturating_sub(span.start_time_unix_nano) / 1000,
         failed: status.is_some(),
-        message: status.map(|status| truncate(&status.message)).unwrap_or_default(),
+        message: status.map_or_default(|status| truncate(&status.message)),
         depth: 0,
     }
 }

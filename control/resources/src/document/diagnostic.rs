@@ -37,5 +37,5 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 
 /// A suggestion to write the candidate that is most similar to `word`. Empty if none is similar.
 pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
-    closest(word, candidates).map(|similar| format!("did you mean {similar:?}?")).unwrap_or_default()
+    closest(word, candidates).map_or_default(|similar| format!("did you mean {similar:?}?"))
 }

@@ -96,7 +96,7 @@ impl ConfigMap {
 
     /// The mesh-wide settings.
     fn mesh(&self) -> &str {
-        self.data.get(MESH).map(String::as_str).unwrap_or_default()
+        self.data.get(MESH).map_or_default(String::as_str)
     }
 }
 

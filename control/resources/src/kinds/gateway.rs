@@ -97,7 +97,7 @@ impl GatewayProtocol {
 impl Server {
     /// The protocol of its port.
     pub fn protocol(&self) -> GatewayProtocol {
-        self.port.as_ref().map(|port| port.protocol).unwrap_or_default()
+        self.port.as_ref().map_or_default(|port| port.protocol)
     }
 
     /// The TLS settings of a server for HTTPS or TLS.

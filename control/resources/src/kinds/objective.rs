@@ -138,7 +138,7 @@ impl Objective {
         match (&self.availability, &self.latency) {
             (Some(Availability { target }), _) => format!("{target} % of requests succeed in {window}"),
             (None, Some(Latency { threshold, target })) => {
-                let threshold = threshold.map(|GoDuration(threshold)| threshold).unwrap_or_default();
+                let threshold = threshold.map_or_default(|GoDuration(threshold)| threshold);
                 format!("{target} % of requests complete within {threshold:?} in {window}")
             }
             (None, None) => String::new(),

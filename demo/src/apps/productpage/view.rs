@@ -101,7 +101,7 @@ fn details(response: &Value) -> String {
 }
 
 fn reviews(response: &Value) -> String {
-    let reviews = response["reviews"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let reviews = response["reviews"].as_array().map_or_default(Vec::as_slice);
     reviews.iter().map(review).collect()
 }
 

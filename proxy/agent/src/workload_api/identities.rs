@@ -103,7 +103,7 @@ impl Identities {
                 %caller,
                 "denied an identity to a workload: to give it one, apply a RegistrationEntry with some of its selectors and \
                  'proxies: [{}]'",
-                self.own.id().as_ref().map(short_identity).unwrap_or_default()
+                self.own.id().as_ref().map_or_default(short_identity)
             );
         }
         Status::permission_denied(format!("this workload has no identity ({caller}): see the proxy's log"))

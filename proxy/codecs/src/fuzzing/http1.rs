@@ -72,7 +72,7 @@ impl Message {
         // The codec always writes the origin form. It escapes these characters only if the target has invalid ones,
         // too.
         let path = uri.path_and_query().map_or("/", |target| target.path());
-        let query = uri.query().map(|query| format!("?{}", query.replace('`', "%60"))).unwrap_or_default();
+        let query = uri.query().map_or_default(|query| format!("?{}", query.replace('`', "%60")));
         let mut message = Self::new(format!("{method} {path}{query}"), headers);
         // The codec writes one `host`. The proxy rejects a request with several.
         if let Some(host) = headers.get(HOST) {

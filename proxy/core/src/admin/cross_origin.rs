@@ -16,7 +16,7 @@ use http::{
 
 /// Whether a web page may have sent a request with these headers to the address `local`.
 pub(super) fn is_cross_origin(headers: &HeaderMap, local: IpAddr) -> bool {
-    let host = headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
+    let host = headers.get(HOST).map_or_default(HeaderValue::as_bytes);
     let is_cross_origin = |origin: &HeaderValue| origin.as_bytes().strip_prefix(b"http://") != Some(host);
     if headers.get(ORIGIN).is_some_and(is_cross_origin) {
         return true;

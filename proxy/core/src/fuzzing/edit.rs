@@ -51,7 +51,7 @@ struct Field {
 
 /// Mutates resources as `mutations` say.
 pub(super) fn apply(resources: &mut [Resource], mutations: &[u8]) {
-    for mutation in mutations.chunks_exact(MUTATION_BYTES) {
+    for mutation in mutations.as_chunks::<MUTATION_BYTES>().0 {
         let index = usize::from(mutation[0]) % resources.len().max(1);
         let Some(any) = resources.get_mut(index).and_then(|resource| resource.resource.as_mut()) else { continue };
         let Some(mut message) = decode(&any.value) else { continue };

@@ -238,7 +238,7 @@ impl AuthorizedRequest {
         let request = RequestView::new(head, &connection.downstream.info);
         let snapshot = connection.shared.snapshot.load();
         let table = snapshot.route_table(&connection.config.routes, request.authority);
-        let shares = table.map(|table| table.shares(request.authority, &request)).unwrap_or_default();
+        let shares = table.map_or_default(|table| table.shares(request.authority, &request));
         let version = |route: &Arc<Route>| route.filters.own.as_ref().map(|own| own.version);
         let is_unchanged = |route: &Arc<Route>| version(route) == self.route.as_ref().and_then(version);
         // A rollout replaces the cluster of a backend, but not its host.

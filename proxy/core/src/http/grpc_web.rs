@@ -29,7 +29,7 @@ impl ResponseEncoder {
     }
 
     pub(super) fn encode(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
-        let data = frame.into_data().unwrap_or_else(|other| other.trailers_ref().map(as_message).unwrap_or_default());
+        let data = frame.into_data().unwrap_or_else(|other| other.trailers_ref().map_or_default(as_message));
         Frame::data(match self.encoding {
             WebEncoding::Binary => data,
             WebEncoding::Base64 => self.base64(&data),

@@ -180,7 +180,7 @@ impl RequestRecord {
         let text = |value: Option<&[u8]>| String::from_utf8_lossy(value.unwrap_or_default()).into_owned();
         let http = HttpInfo {
             method: method.to_string(),
-            path: filters::OriginalPath::target_of(head).path_and_query().map(ToString::to_string).unwrap_or_default(),
+            path: filters::OriginalPath::target_of(head).path_and_query().map_or_default(ToString::to_string),
             authority: uri.authority().map_or_else(|| text(headers.get(HOST)), ToString::to_string),
             version: *version,
             user_agent: text(headers.get(USER_AGENT)),
@@ -223,7 +223,7 @@ impl RequestRecord {
         if let Some((trace, span)) = own_context.or_else(|| trace_of(headers).map(|(trace, span)| (trace, Some(span))))
         {
             http.trace_id = format!("{trace:032x}");
-            http.span_id = span.map(|span| format!("{span:016x}")).unwrap_or_default();
+            http.span_id = span.map_or_default(|span| format!("{span:016x}"));
         }
     }
 

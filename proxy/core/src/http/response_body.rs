@@ -238,7 +238,7 @@ impl ResponseBody {
 
     /// The trailers that [`Self::read_whole`] has found.
     pub(super) fn take_trailers(&mut self) -> HeaderMap {
-        self.trailers.take().map(|trailers| *trailers).unwrap_or_default()
+        self.trailers.take().map_or_default(|trailers| *trailers)
     }
 
     /// Replaces the data. The trailers stay if the body was read completely. Otherwise the endpoint's response is

@@ -27,7 +27,7 @@ impl Tunnel {
         client: impl ByteStream,
     ) {
         let counters = telemetry::ByteCounters::default();
-        let mut timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
+        let mut timeouts = self.pooled.as_ref().map_or_default(PooledConnection::timeouts);
         timeouts.idle = self.idle_timeout.or(timeouts.idle);
         let account = net::Account::current();
         let relayed =

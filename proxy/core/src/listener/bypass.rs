@@ -177,7 +177,7 @@ impl Bypass {
     pub(super) async fn supervise(self: Arc<Self>, listener: Arc<ArcSwap<ListenerGeneration>>, problems: Problems) {
         loop {
             tasks::next_tick(CHECK_INTERVAL).await;
-            let by_port = self.agent.plaintext_connections().map(|earlier| earlier.by_port).unwrap_or_default();
+            let by_port = self.agent.plaintext_connections().map_or_default(|earlier| earlier.by_port);
             let open = by_port.values().sum::<usize>() + self.transitional.len();
             let mut found: Vec<_> = self.agent.incidents().map(|incident| incident.to_string()).collect();
             if open > 0 && !self.agent.is_in_transition() {

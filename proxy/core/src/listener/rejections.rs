@@ -49,7 +49,7 @@ impl RejectionReporter {
         let telemetry = &shared.telemetry;
         let snapshot = shared.snapshot.load();
         let cluster = config.workload_cluster().and_then(|name| snapshot.clusters.get(name));
-        let destination = cluster.map(|cluster| cluster.labels.id).unwrap_or_default();
+        let destination = cluster.map_or_default(|cluster| cluster.labels.id);
         // The flag is Envoy's for a connection without a filter chain.
         let flags = ResponseFlags::NO_ROUTE_FOUND;
         let direction = config.direction;

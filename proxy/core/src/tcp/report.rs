@@ -74,7 +74,7 @@ impl<'a> ConnectionReporter<'a> {
         match &attempt.outcome {
             Ok(upstream) => self.key.destination = upstream.labels,
             Err(error) => {
-                self.key.destination = attempt.cluster.as_ref().map(|cluster| cluster.labels.id).unwrap_or_default();
+                self.key.destination = attempt.cluster.as_ref().map_or_default(|cluster| cluster.labels.id);
                 self.failed(error);
                 let Downstream { info, destination, .. } = self.downstream;
                 let peer = info.peer_address;

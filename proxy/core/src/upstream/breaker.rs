@@ -38,7 +38,7 @@ struct RecentRequests {
 
 impl RecentRequests {
     fn at(&self, now: Instant, interval: Duration) -> f64 {
-        let passed = self.counted.map(|counted| now.saturating_duration_since(counted)).unwrap_or_default();
+        let passed = self.counted.map_or_default(|counted| now.saturating_duration_since(counted));
         self.count * (-passed.div_duration_f64(interval)).exp()
     }
 }

@@ -234,7 +234,7 @@ impl ClusterBuilder {
         {
             return old.clone();
         }
-        let changes: Arc<HealthChanges> = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
+        let changes: Arc<HealthChanges> = old.map_or_default(|old| old.balancer.changes.clone());
         changes.settings.lock().clone_from(&config.health_check);
         let mut builder = EndpointBuilder::new(self, config, old.map(Arc::as_ref));
         let lb_endpoints = builder.lb_endpoints(endpoints, &changes);
@@ -242,7 +242,7 @@ impl ClusterBuilder {
         Arc::new(Cluster {
             balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
             terminating: if is_own() { builder.terminating_endpoints(endpoints) } else { HashMap::new() },
-            breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
+            breakers: old.map_or_default(|old| old.breakers.clone()),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
             endpoints: endpoints.clone(),

@@ -227,7 +227,7 @@ impl PooledConnection {
 
     /// The timeouts of a tunnel. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
     pub(crate) fn timeouts(&self) -> TcpTimeouts {
-        self.tunnel.as_deref().map(|(_, timeouts)| *timeouts).unwrap_or_default()
+        self.tunnel.as_deref().map_or_default(|(_, timeouts)| *timeouts)
     }
 
     /// The connection, if it is HTTP/1.1.

@@ -96,7 +96,7 @@ pub(crate) async fn send(
             Ok((head, body)) => {
                 cluster.record_response(endpoint, &head);
                 let (labels, address) = checkout.peer();
-                let owner = is_pinned.then(|| downstream.pinned.map(Arc::downgrade).unwrap_or_default());
+                let owner = is_pinned.then(|| downstream.pinned.map_or_default(Arc::downgrade));
                 let mut pooled = PooledConnection::new(checkout, worker, in_flight, permit, owner);
                 let switched = (head.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));

@@ -65,7 +65,7 @@ impl App {
                 for (name, value) in request.headers() {
                     writeln!(text, "{name}: {}", value.to_str().unwrap()).unwrap();
                 }
-                let body = request.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
+                let body = request.into_body().collect().await.map_or_default(Collected::to_bytes);
                 text.push_str(&String::from_utf8_lossy(&body));
                 Response::builder().header("x-app", name).header("keep-alive", "timeout=5").body(full(text)).unwrap()
             })

@@ -72,7 +72,7 @@ async fn unread_small_messages_reset_no_other_stream() {
         response.flow_control().release_capacity(data.len()).unwrap();
         received.extend_from_slice(&data);
     }
-    assert!(received.chunks_exact(8).all(|message| message == b"8 bytes."));
+    assert!(received.as_chunks::<8>().0.iter().all(|message| message == b"8 bytes."));
 }
 
 #[tokio::test(flavor = "multi_thread")]

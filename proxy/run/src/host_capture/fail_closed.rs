@@ -97,7 +97,7 @@ fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();
     let captured = captured.join(" ");
-    let user = uid.map(|uid| format!("meta skuid {uid} jump outbound;")).unwrap_or_default();
+    let user = uid.map_or_default(|uid| format!("meta skuid {uid} jump outbound;"));
     format!(
         "set uncaptured_tcp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
          set uncaptured_udp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}

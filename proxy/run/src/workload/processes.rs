@@ -198,7 +198,7 @@ impl ApplicationProcess {
     /// See [`Orphans::reap`].
     fn reap(&mut self) -> Vec<Pid> {
         let started = self.started();
-        self.orphans.as_mut().map(|orphans| orphans.reap(started)).unwrap_or_default()
+        self.orphans.as_mut().map_or_default(|orphans| orphans.reap(started))
     }
 
     /// The process that was started, until it is reaped.

@@ -16,10 +16,7 @@ impl Telemetry {
         let mut labels = self.peer_label_pairs(key.direction, key.source, key.destination);
         labels.push((istio_labels::PROTOCOL.into(), protocol.to_owned()));
         labels.push((istio_labels::RESPONSE_CODE.into(), key.status.to_string()));
-        labels.push((
-            istio_labels::GRPC_STATUS.into(),
-            key.grpc_status.map(|status| status.to_string()).unwrap_or_default(),
-        ));
+        labels.push((istio_labels::GRPC_STATUS.into(), key.grpc_status.map_or_default(|status| status.to_string())));
         labels.push((istio_labels::RESPONSE_FLAGS.into(), key.flags.text()));
         labels
     }

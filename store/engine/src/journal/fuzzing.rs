@@ -55,7 +55,7 @@ pub fn journal(bytes: &[u8]) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let total: usize = SAMPLE.iter().map(|(_, content)| content.len()).sum();
     let mut files = SAMPLE.clone();
-    for mutation in mutations.chunks_exact(MUTATION_BYTES) {
+    for mutation in mutations.as_chunks::<MUTATION_BYTES>().0 {
         let mut position = usize::from(u16::from_be_bytes([mutation[0], mutation[1]])) % total;
         for (_, content) in &mut files {
             match content.get_mut(position) {

@@ -176,7 +176,7 @@ impl ResponseBody {
             }
             // A busy stream always has a frame, so the deadline must be checked here, too.
             Poll::Ready(Some(Ok(frame))) if frame.is_data() && self.has_begun => {
-                Some(frame).filter(|_| !self.timer.as_ref().is_some_and(Timer::has_passed))
+                (!self.timer.as_ref().is_some_and(Timer::has_passed)).then_some(frame)
             }
             Poll::Ready(frame) => {
                 self.has_begun = true;

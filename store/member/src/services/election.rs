@@ -215,7 +215,7 @@ impl Observer {
 
     /// Sends a leader and its proclamations until its key is deleted.
     async fn follow(&self, leader: LeaderResponse) -> Result<(), Status> {
-        let key = leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
+        let key = leader.kv.as_ref().map_or_default(|kv| kv.key.clone());
         let from = leader.header.map_or(0, |header| header.revision) + 1;
         let mut changes = self.session.watch(KeyRange::One(key), from);
         self.notify(leader).await?;

@@ -81,7 +81,7 @@ impl CertificateCheck {
         if certificate.map_or(self.settings.is_required, is_too_deep) {
             return Err(self.missing.clone().into());
         }
-        let subject = || certificate.map(ClientCertificate::subject).unwrap_or_default();
+        let subject = || certificate.map_or_default(ClientCertificate::subject);
         if self.subject.as_ref().is_some_and(|pattern| pattern.is_match(subject().as_bytes()) != Some(true)) {
             return Err(denial(StatusCode::FORBIDDEN, "client certificate unauthorized").into());
         }

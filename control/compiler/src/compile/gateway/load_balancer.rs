@@ -39,5 +39,5 @@ impl GatewayPort<'_> {
 
 /// The `ConfigMap` of a class. A class without one has only defaults, which no user has written.
 pub(super) fn class_source(class: Class<'_>) -> Source {
-    class.parameters().map(|id| source_of(&id).at("data")).unwrap_or_default()
+    class.parameters().map_or_default(|id| source_of(&id).at("data"))
 }

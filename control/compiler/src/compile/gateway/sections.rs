@@ -74,7 +74,7 @@ impl SectionRoutes {
             &mesh.changes,
             |changed| {
                 of_keys.record_read();
-                let known = changed.map(|_| earlier).unwrap_or_default();
+                let known = changed.map_or_default(|_| earlier);
                 attached.differences(&known, Arc::ptr_eq).into_iter().map(|difference| difference.key).collect()
             },
             |key| compile(attached.get(key)?).map(Arc::new),
@@ -83,7 +83,7 @@ impl SectionRoutes {
         for Difference { key, before, after } in &differences {
             for (routes, is_added) in before.iter().map(|old| (old, false)).chain(after.iter().map(|new| (new, true))) {
                 for host in routes.hosts.iter().map(String::as_str) {
-                    let known = || self.hosts.get(host).map(|known| known.resources.clone()).unwrap_or_default();
+                    let known = || self.hosts.get(host).map_or_default(|known| known.resources.clone());
                     let resources = changed_hosts.entry(host).or_insert_with(known);
                     let at = resources.partition_point(|(other, _)| other < key);
                     if is_added {

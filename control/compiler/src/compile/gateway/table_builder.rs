@@ -145,7 +145,7 @@ impl TableParts<'_> {
                 return None;
             }
             let (ranks, routes): (Vec<_>, Vec<_>) = translated.into_iter().flatten().unzip();
-            let hosts = routes.first().map(|route| route.hosts.clone()).unwrap_or_default();
+            let hosts = routes.first().map_or_default(|route| route.hosts.clone());
             Some(ResourceRoutes {
                 hosts,
                 routes: ranks.into_iter().zip(self.compile(routes).iter().cloned()).collect(),
@@ -155,7 +155,7 @@ impl TableParts<'_> {
         let sections = built.sections.entry(parent.clone()).or_default();
         let index = sections.iter().position(|(known, _)| *known == section).unwrap_or_else(|| {
             let last = earlier.sections.get(parent).and_then(|all| all.iter().find(|(known, _)| *known == section));
-            let mut routes = last.map(|(_, (routes, _))| routes.clone()).unwrap_or_default();
+            let mut routes = last.map_or_default(|(_, (routes, _))| routes.clone());
             let changed = routes.update(gateways.compiled, parent, compile);
             sections.push((section, (routes, changed)));
             sections.len() - 1
@@ -171,7 +171,7 @@ impl TableParts<'_> {
     ) -> IngressRoutes {
         let TableBuilder { earlier, built, .. } = self.builder;
         self.using(built.borrow_mut().ingresses.entry(port).or_insert_with(|| {
-            let mut routes = earlier.ingresses.get(&port).map(|(routes, _)| routes.clone()).unwrap_or_default();
+            let mut routes = earlier.ingresses.get(&port).map_or_default(|(routes, _)| routes.clone());
             let changed = update(&mut routes);
             (routes, changed)
         }))

@@ -66,8 +66,7 @@ fn ingress() -> impl Strategy<Value = String> {
         let path = format!(
             "path: /{number}, pathType: Prefix, backend: {{service: {{name: {backend}, port: {{number: 80}}}}}}"
         );
-        let rule =
-            format!("{}http: {{paths: [{{{path}}}]}}", host.map(|host| format!("host: {host}, ")).unwrap_or_default());
+        let rule = format!("{}http: {{paths: [{{{path}}}]}}", host.map_or_default(|host| format!("host: {host}, ")));
         let tls = tls.map(|(other, is_own, secret)| {
             format!("{{hosts: [{}], secretName: {secret}}}", host.filter(|_| is_own).unwrap_or(other))
         });
@@ -156,7 +155,7 @@ fn an_invalid_alias_hides_no_wildcard_from_a_new_host() {
     let earlier = CompiledMesh::new(before, &trust_domain(), None);
     let config = earlier.for_proxy(&proxy, None);
     let updated = CompiledMesh::new(after.clone(), &trust_domain(), Some(&earlier)).for_proxy(&proxy, Some(&config));
-    assert!(contents(&updated) == contents(&CompiledMesh::new(after, &trust_domain(), None).for_proxy(&proxy, None)));
+    assert_eq!(contents(&updated), contents(&CompiledMesh::new(after, &trust_domain(), None).for_proxy(&proxy, None)));
 }
 
 /// The bytes that a gateway allocates for the last of `count` Ingresses, which all have one backend. The last one has

@@ -26,7 +26,7 @@ use crate::{
 
 /// A virtual host for each port of `address` at which kube-proxy serves a Service.
 pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy, address: &str) -> Vec<VirtualHost> {
-    let owners = proxy.sidecar_pod().map(|_| compiled.cluster_addresses.owners(address)).unwrap_or_default();
+    let owners = proxy.sidecar_pod().map_or_default(|_| compiled.cluster_addresses.owners(address));
     let mut services: Vec<(AddressRole, &Id)> = Vec::new();
     for (role, id) in &owners {
         match role {

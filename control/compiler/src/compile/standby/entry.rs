@@ -112,8 +112,8 @@ fn content(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (StandbyConten
         // The sidecar names the table after the name that its workload has called.
         table: table.encode(String::new(), compiled.revision()).body.value.clone().into(),
         references: table.findings.hosts.keys().filter(|host| *host != name).cloned().collect(),
-        clusters: host.as_ref().map(|host| bodies(&host.clusters)).unwrap_or_default(),
-        endpoints: host.as_ref().map(|host| bodies(&host.endpoints)).unwrap_or_default(),
+        clusters: host.as_ref().map_or_default(|host| bodies(&host.clusters)),
+        endpoints: host.as_ref().map_or_default(|host| bodies(&host.endpoints)),
     };
     content.clusters.extend(table.pod_cluster.iter().map(|cluster| wire::any(cluster).value.into()));
     (content, table.hosts().map(str::to_owned).collect())

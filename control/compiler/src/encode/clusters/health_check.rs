@@ -26,7 +26,7 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
             authority: host.to_owned(),
             ..Default::default()
         }),
-        (None, None) => HealthChecker::TcpHealthCheck(check.tcp.as_ref().map(tcp_check).unwrap_or_default()),
+        (None, None) => HealthChecker::TcpHealthCheck(check.tcp.as_ref().map_or_default(tcp_check)),
     };
     let interval = Some(duration(check.interval.map_or(INTERVAL, |value| value.0)));
     let failures = if check.unhealthy_threshold == 0 { UNHEALTHY_THRESHOLD } else { check.unhealthy_threshold };

@@ -38,7 +38,7 @@ pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
 pub(in crate::encode) fn of_listener(backends: &[Backend], mesh: &Mesh, proxy: &Proxy) -> TcpProxy {
     let first = backends.iter().find(|backend| backend.weight > 0).and_then(Backend::destination);
     let first = first.filter(|to| to.is_in_registry() && !proxy.client.has(Feature::ClusterTcpSettings));
-    first.and_then(|destination| policy_of(destination, mesh, proxy)).as_ref().map(settings).unwrap_or_default()
+    first.and_then(|destination| policy_of(destination, mesh, proxy)).as_ref().map_or_default(settings)
 }
 
 fn policy_of(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {

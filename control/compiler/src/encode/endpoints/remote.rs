@@ -166,7 +166,7 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
             let locality =
                 instance.map(|instance| &instance.locality).filter(|own| !own.is_empty()).unwrap_or(&gateway.locality);
             let distance = setting.as_ref().map(|setting| {
-                let labels = instance.map(|instance| instance.labels.clone()).unwrap_or_default();
+                let labels = instance.map_or_default(|instance| instance.labels.clone());
                 let workload = WorkloadEntry { locality: locality.clone(), labels, ..WorkloadEntry::default() };
                 setting.distance(&destination.caller.labels, &workload)
             });

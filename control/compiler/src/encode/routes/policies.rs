@@ -77,7 +77,7 @@ impl<'a> EncodedPolicies<'a> {
             encoded.add(&policy.kind, &mut own);
             if let Some(field) = source_field(&policy.kind, &mut sources) {
                 let other = policy.source.resource.as_deref().filter(|resource| Some(*resource) != route);
-                *field = other.map(ToString::to_string).unwrap_or_default();
+                *field = other.map_or_default(ToString::to_string);
                 has_sources |= other.is_some();
             }
         }
@@ -194,7 +194,7 @@ fn cors(cors: &Cors) -> Any {
         allow_methods: cors.methods.join(","),
         allow_headers: cors.headers.join(","),
         expose_headers: cors.exposed_headers.join(","),
-        max_age: cors.max_age.map(|age| age.as_secs().to_string()).unwrap_or_default(),
+        max_age: cors.max_age.map_or_default(|age| age.as_secs().to_string()),
         allow_credentials: cors.allows_credentials.and_then(boolean),
         forward_not_matching_preflights: boolean(cors.forwards_unmatched_preflights),
         ..CorsPolicy::default()

@@ -129,12 +129,12 @@ impl<'a> Resolver<'a> {
     /// The ports of a Service or `ServiceEntry`. If it is missing, the error has `reason`.
     pub(super) fn ports(self, id: &Id, reason: &'static str) -> Result<Vec<Port>, ConditionError> {
         existing(self.snapshot, id, reason)?;
-        Ok(self.hosts(id).into_iter().next().map(|host| host.ports).unwrap_or_default())
+        Ok(self.hosts(id).into_iter().next().map_or_default(|host| host.ports))
     }
 
     /// The hosts that a resource declares.
     pub(crate) fn hosts(self, id: &Id) -> Vec<Host> {
-        self.snapshot.get(id).map(declared_hosts).unwrap_or_default()
+        self.snapshot.get(id).map_or_default(declared_hosts)
     }
 
     /// The host and port of a backend of `route`.

@@ -36,7 +36,7 @@ impl CaCertificates {
         let mut all = Self::default();
         for reference in references {
             match ca_certificate(snapshot, referrer, reference, invalid_kind) {
-                Ok(pem) => all.pem.extend(pem.into_iter().chain([b'\n'])),
+                Ok(pem) => all.pem.extend(pem.into_iter().chain(*b"\n")),
                 Err(error) => all.error = all.error.or(Some(error)),
             }
         }

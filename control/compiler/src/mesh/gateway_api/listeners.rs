@@ -38,7 +38,7 @@ pub(crate) struct Listener<'a> {
 impl<'a> Resolver<'a> {
     /// The listeners that the proxies of a Gateway serve.
     pub(crate) fn listeners(self, gateway: &'a StoredResource) -> Vec<Listener<'a>> {
-        let declared = self.parent(gateway).map(|parent| self.declared(parent)).unwrap_or_default();
+        let declared = self.parent(gateway).map_or_default(|parent| self.declared(parent));
         declared.iter().filter_map(|listener| self.programmed(listener).ok()).collect()
     }
 

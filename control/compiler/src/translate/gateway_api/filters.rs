@@ -91,7 +91,7 @@ impl Translation<'_> {
     fn redirect(&self, spec: &api::Redirect) -> Redirect {
         Redirect {
             status: spec.status_code.unwrap_or(302),
-            scheme: spec.scheme.map(Scheme::name).unwrap_or_default().to_owned(),
+            scheme: spec.scheme.map_or_default(Scheme::name).to_owned(),
             host: spec.hostname.clone().unwrap_or_default(),
             port: spec.port.or(spec.scheme.map(Scheme::port)).or(Some(self.port.into())),
             path: spec.path.as_ref().and_then(path_rewrite),

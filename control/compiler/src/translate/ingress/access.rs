@@ -159,8 +159,7 @@ impl<'a> Translation<'a> {
     /// The headers that the protections of an Ingress set, whether or not those can be enforced.
     pub(super) fn identity_headers(self, ingress: ServedIngress<'_>) -> Vec<String> {
         let of_auth = self.auth_settings(ingress);
-        let mut names =
-            of_auth.map(|annotations| annotations.value(settings::AUTH_RESPONSE_HEADERS)).unwrap_or_default();
+        let mut names = of_auth.map_or_default(|annotations| annotations.value(settings::AUTH_RESPONSE_HEADERS));
         names.extend(ingress.location_snippet().auth_request_headers.into_iter().map(|(name, _)| name));
         names.extend(ingress.annotations.get(settings::AUTH_TLS_SECRET).map(|_| "ssl-client-*".to_owned()));
         names

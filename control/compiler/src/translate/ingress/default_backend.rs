@@ -31,7 +31,7 @@ impl Translation<'_> {
         let statuses = annotations.get(settings::CUSTOM_HTTP_ERRORS)?.clone();
         let own = annotations.as_written(settings::CUSTOM_HTTP_ERRORS).and_then(|_| self.own_default_backend(ingress));
         let destination = own.or_else(|| of_class(self.resolver, self.host.class))?;
-        let port = self.destination(location).map(|backend| backend.port.to_string()).unwrap_or_default();
+        let port = self.destination(location).map_or_default(|backend| backend.port.to_string());
         let service = location.service().replace('%', "%%");
         let headers = [
             ("accept", "%REQ(accept)%"),

@@ -75,7 +75,7 @@ fn rewrites(Entry { spec, source, .. }: &Entry<'_>) -> Vec<Policy> {
 
 /// The retry policy of all routes that have none.
 pub(crate) fn default_retry(mesh: &MeshConfig) -> Retry {
-    mesh.default_http_retry_policy.as_ref().map(retry).unwrap_or_default()
+    mesh.default_http_retry_policy.as_ref().map_or_default(retry)
 }
 
 fn retry(spec: &api::HttpRetry) -> Retry {
@@ -85,7 +85,7 @@ fn retry(spec: &api::HttpRetry) -> Retry {
         retries_max: spec.attempts,
         conditions: if parts.is_empty() { Retry::default().conditions } else { conditions.collect() },
         statuses: parts.iter().filter_map(|part| part.parse().ok()).collect(),
-        attempt_timeout: spec.per_try_timeout.map(|timeout| timeout.0).unwrap_or_default(),
+        attempt_timeout: spec.per_try_timeout.map_or_default(|timeout| timeout.0),
         backoff: spec.backoff.map(|backoff| backoff.0),
         avoids_tried_endpoints: spec.retry_ignore_previous_hosts.unwrap_or(true),
         tries_other_localities: spec.retry_remote_localities,

@@ -41,8 +41,8 @@ pub(crate) fn authorizer(mesh: &Mesh, name: &str) -> Option<ExternalAuth> {
             is_raw: body.pack_as_bytes,
         }),
         cache: provider.cache().map(|cache| AuthCache {
-            ttl: cache.ttl.map(|ttl| ttl.0).unwrap_or_default(),
-            stale_if_error: cache.stale_if_error.map(|stale| stale.0).unwrap_or_default(),
+            ttl: cache.ttl.map_or_default(|ttl| ttl.0),
+            stale_if_error: cache.stale_if_error.map_or_default(|stale| stale.0),
             uses_max: cache.max_uses,
             ignores_path: cache.ignore_path,
         }),

@@ -77,7 +77,7 @@ pub(super) fn check(
 }
 
 fn is_for_sidecars(stored: &StoredResource) -> bool {
-    let parents = Route::of(stored).map(|route| route.parent_refs).unwrap_or_default();
+    let parents = Route::of(stored).map_or_default(|route| route.parent_refs);
     parents.iter().any(|parent| parent.attachment_point() == AttachmentPoint::Sidecar)
         || stored.spec::<VirtualService>().is_some_and(|service| service.is_for_sidecars() && !service.is_delegate())
 }

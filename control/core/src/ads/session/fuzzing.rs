@@ -67,7 +67,7 @@ pub fn discovery(bytes: &[u8]) {
     let Some((first, steps)) = bytes.split_first() else { return };
     let protocol = if first % 2 == 0 { Protocol::Delta } else { Protocol::StateOfTheWorld };
     let mut client = Client::new(protocol);
-    for step in steps.chunks_exact(2) {
+    for step in steps.as_chunks::<2>().0 {
         client.step(step[0], step[1]);
     }
     client.finish();

@@ -222,7 +222,7 @@ impl MeshConfig {
 
     /// How paths are normalized.
     pub fn normalization(&self) -> Normalization {
-        self.path_normalization.as_ref().map(|paths| paths.normalization).unwrap_or_default()
+        self.path_normalization.as_ref().map_or_default(|paths| paths.normalization)
     }
 
     /// The protocol detection timeout, if it is set.

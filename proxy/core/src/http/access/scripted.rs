@@ -45,7 +45,7 @@ impl AuthorizedRequest {
     pub(in crate::http) fn record_move(&mut self, script: &Arc<Script>, moved: &RequestHead) -> Result<(), Malformed> {
         let original = &self.head;
         // The original query may have a token that a filter has removed since.
-        let query = original.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let query = original.uri.query().map_or_default(|query| format!("?{query}"));
         let path = (moved.uri.path() != original.uri.path()).then(|| format!("{}{query}", moved.uri.path()));
         let host = moved.headers.get_str(HOST);
         let target = Edits {

@@ -106,7 +106,7 @@ impl Effects for Exchange {
     }
 
     fn charges(&mut self, limits: &RateLimits) -> Vec<Charge> {
-        let route = self.routed.as_ref().map(|routed| routed.route.name.clone()).unwrap_or_default();
+        let route = self.routed.as_ref().map_or_default(|routed| routed.route.name.clone());
         limits.of_request(&self.filter_request(), &route)
     }
 

@@ -137,7 +137,7 @@ fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destin
         _ => None,
     };
     let service = routed.or_else(|| called.and_then(|called| find(called.host(), called.port)));
-    service.map(|cluster| cluster.labels.id).unwrap_or_default()
+    service.map_or_default(|cluster| cluster.labels.id)
 }
 
 /// Responds to a request that is not forwarded: it has no route, or its route redirects or has a direct response.

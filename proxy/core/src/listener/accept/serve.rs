@@ -171,7 +171,7 @@ impl ActiveConnection<'_> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.element(&self.downstream.info, &shared.own_id);
         Arc::new(HttpConnection {
-            tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
+            tags: config.metrics.as_ref().map_or_default(|metrics| shared.telemetry.tags(metrics, None)),
             shared,
             worker: self.listener.worker,
             listener: self.generation.config.clone(),
@@ -184,7 +184,7 @@ impl ActiveConnection<'_> {
             drain: self.http_drain.clone(),
             activity: self.slot.activity().clone(),
             id: previous.map_or_else(DownstreamId::unique, |previous| previous.id),
-            pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
+            pinned: previous.map_or_default(|previous| previous.pinned.clone()),
         })
     }
 

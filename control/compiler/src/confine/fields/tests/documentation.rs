@@ -32,7 +32,7 @@ impl Section {
                 self.add_shared(parent, names.iter().map(|name| format!("`{name}`")).collect());
             } else {
                 let fields: Vec<_> = names.iter().map(|name| format!("`{}`", path(name))).collect();
-                let unless = row.exempt.map(|bound| format!("it {bound}")).unwrap_or_default();
+                let unless = row.exempt.map_or_default(|bound| format!("it {bound}"));
                 let [kubernetes, editors] = [row.for_kubernetes, row.for_editors].map(word);
                 let effect = match row.for_kubernetes {
                     Reach::Shared => "",

@@ -99,7 +99,7 @@ fn providers_are_validated() {
     ] {
         let fields: Vec<_> = rejected(&settings).into_iter().map(|(_, field)| field).collect();
         let expected = format!("data.mesh.extensionProviders[0].envoyExtAuthzHttp.{wrong}");
-        let expected: Vec<_> = Some(expected).filter(|_| !wrong.is_empty()).into_iter().collect();
+        let expected: Vec<_> = (!wrong.is_empty()).then_some(expected).into_iter().collect();
         assert_eq!(fields, expected, "{settings}");
     }
     let twice =

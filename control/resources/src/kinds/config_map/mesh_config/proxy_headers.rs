@@ -125,7 +125,7 @@ impl MeshConfig {
 
     /// What gateways do with `x-forwarded-client-cert`.
     pub fn gateway_client_cert(&self) -> ForwardClientCert {
-        self.topology().map(|topology| topology.forward_client_cert_details).unwrap_or_default()
+        self.topology().map_or_default(|topology| topology.forward_client_cert_details)
     }
 }
 

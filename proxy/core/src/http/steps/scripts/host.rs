@@ -93,7 +93,7 @@ impl Host for ScriptHost<'_> {
         match &mut self.body {
             Some(MessageBody::Request(upload, interim)) => {
                 // A client that stalls its upload must not keep tokens from other clients.
-                let charges = self.tokens.as_mut().map(|tokens| tokens.release()).unwrap_or_default();
+                let charges = self.tokens.as_mut().map_or_default(|tokens| tokens.release());
                 let body = Box::pin(read_request(self.connection, upload, interim)).await?;
                 if let Some(tokens) = &mut self.tokens {
                     Box::pin(tokens.take_again(&charges)).await.map_err(Stop::Other)?;

@@ -193,8 +193,7 @@ async fn identities_of_the_mesh_have_the_same_access_with_and_without_authentica
                 call(&server, &credential, path, message)
                     .await
                     .err()
-                    .map(|status| status.message().to_owned())
-                    .unwrap_or_default()
+                    .map_or_default(|status| status.message().to_owned())
             };
             let without_grant = error_of(TestCredential::Mesh("ns", "other"), Bytes::new()).await;
             assert!(without_grant.contains("ns/other has no StoreGrant"), "{path}: {without_grant}");
