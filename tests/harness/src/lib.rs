@@ -50,9 +50,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// The binary under test.
 pub fn meshstore() -> &'static str {
-    // Cargo puts test programs into the directory `deps`, next to the binaries.
-    static BINARY: LazyLock<PathBuf> =
-        LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
+    // Cargo puts a test program somewhere below the directory of the binaries. The depth depends on its version.
+    static BINARY: LazyLock<PathBuf> = LazyLock::new(|| {
+        let program = env::current_exe().unwrap();
+        let mut candidates = program.ancestors().skip(2).map(|directory| directory.join("meshstore"));
+        candidates.find(|path| path.is_file()).expect("build the binary first: make build")
+    });
     BINARY.to_str().unwrap()
 }
 
