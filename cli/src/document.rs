@@ -5,6 +5,7 @@ use std::{
     io::{self, Write},
 };
 
+use chrono::{DateTime, SecondsFormat};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use serde_json::Value;
@@ -53,6 +54,24 @@ impl Output {
             Self::Yaml => yaml(std::slice::from_ref(document), out),
             Self::Table | Self::Wide | Self::Dot | Self::Csv | Self::Name => Ok(text(out)?),
         }
+    }
+}
+
+/// A time in a document: RFC 3339 in UTC, such as `2026-11-24T14:12:00Z`. The APIs send 0 for a time that is not set,
+/// which is printed as `null`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Timestamp(Option<String>);
+
+impl Timestamp {
+    /// `seconds`: Unix time.
+    pub(crate) fn from_seconds(seconds: impl TryInto<i64>) -> Self {
+        Self::from_micros(seconds.try_into().unwrap_or_default().saturating_mul(1_000_000))
+    }
+
+    /// `micros`: Unix time. The fraction of a second is printed unless it is zero.
+    pub(crate) fn from_micros(micros: impl TryInto<i64>) -> Self {
+        let time = micros.try_into().ok().filter(|micros| *micros > 0).and_then(DateTime::from_timestamp_micros);
+        Self(time.map(|time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true)))
     }
 }
 
