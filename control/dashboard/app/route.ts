@@ -48,6 +48,18 @@ export function link(to: string, more: Changes = {}): string {
 export const serviceLink = (namespace: string, name: string, more?: Changes) =>
   link(`#/service/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}`, more);
 
+/** The name of a resource of the configuration. `group` is empty for Kubernetes' core kinds. */
+export interface ResourceId {
+  group: string;
+  kind: string;
+  namespace: string;
+  name: string;
+}
+
+/** A path has no empty segment, so "core" stands for the empty group, and "-" for no namespace. */
+export const resourceLink = ({ group, kind, namespace, name }: ResourceId, more?: Changes) =>
+  link(`#/resource/${[group || "core", kind, namespace || "-", name].map(encodeURIComponent).join("/")}`, more);
+
 /** To the flight recorder on the page of a service. */
 export const recordedLink = (namespace: string, name: string, requests: "failed" | "slowest") =>
   serviceLink(namespace, name, { requests });
