@@ -7,7 +7,7 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::ca::{
-    PlugInCaRequest, RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
+    PlanRevocationResponse, PlugInCaRequest, RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
     rotate_ca_request::Step as RotationStep, trusted_ca::Phase as CaPhase,
 };
 use proto::{
@@ -101,6 +101,15 @@ impl Client {
     pub async fn revoke(&self, target: RevocationTarget, reason: &str) -> Result<RevokeResponse, ClientError> {
         let request = RevokeRequest { target: Some(target), reason: reason.to_owned() };
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
+    }
+
+    /// The certificates that [`Self::revoke`] would revoke now.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] unless the caller is the administrator.
+    pub async fn plan_revocation(&self, target: RevocationTarget) -> Result<PlanRevocationResponse, ClientError> {
+        let request = RevokeRequest { target: Some(target), reason: String::new() };
+        rpc!(self, Retry::Always, CertificateAuthorityClient::plan_revocation(request))
     }
 
     /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads. `self_signed`: whether

@@ -11,14 +11,15 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::mesh::{
-    AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, CreateSilenceRequest,
-    DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry,
-    HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Outcome,
-    Problem, ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName,
-    RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState,
-    ServicesResponse, SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic,
-    TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse,
-    change::Action, update_rollout_request::Action as RolloutAction,
+    AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, Condition,
+    CreateSilenceRequest, DeleteRequest, DeleteResponse, DescribeResponse, Diagnostic, DiffRequest, Edge, FieldChange,
+    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest,
+    ObservedMember, ObservedProxy, Outcome, Problem, ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection,
+    Resource, ResourceDiff, ResourceName, ResourceStatus, RollbackRequest, RollbackResponse, RolloutStatus,
+    RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
+    Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
+    UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse, change::Action,
+    update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{
     AlertsRequest, DeleteSilenceRequest, ObjectivesRequest, TraceRequest, mesh_client::MeshClient,
@@ -42,6 +43,14 @@ impl Client {
     /// [`ClientError::Rejected`] if the kind is unknown.
     pub async fn mesh_get(&self, request: GetRequest) -> Result<GetResponse, ClientError> {
         rpc!(self, Retry::Always, MeshClient::get(request))
+    }
+
+    /// One resource as YAML, with its conditions, its warnings and its references.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the kind is unknown, or the resource does not exist.
+    pub async fn mesh_describe(&self, name: ResourceName) -> Result<DescribeResponse, ClientError> {
+        rpc!(self, Retry::Always, MeshClient::describe(name))
     }
 
     /// Deletes resources in one transaction.

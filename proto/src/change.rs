@@ -16,11 +16,18 @@ impl Action {
     }
 }
 
+/// Formats `VirtualService shop/reviews`.
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, namespace, name, .. } = self;
+        let separator = if namespace.is_empty() { "" } else { "/" };
+        write!(f, "{kind} {namespace}{separator}{name}")
+    }
+}
+
 /// Formats `VirtualService shop/reviews created`.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Resource { kind, namespace, name, .. } = self.resource.clone().unwrap_or_default();
-        let separator = if namespace.is_empty() { "" } else { "/" };
-        write!(f, "{kind} {namespace}{separator}{name} {}", self.action().past_participle())
+        write!(f, "{} {}", self.resource.clone().unwrap_or_default(), self.action().past_participle())
     }
 }

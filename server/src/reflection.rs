@@ -26,6 +26,7 @@ pub(super) const CONTROL_PLANE_PORT: &[&str] = &[
     "meshstore.federation.v1.Federation",
     "meshstore.mesh.v1.Explain",
     "meshstore.mesh.v1.Hosts",
+    "meshstore.mesh.v1.KeyBrowser",
     "meshstore.mesh.v1.Mesh",
 ];
 /// A request names one symbol. Any client may send it, and the response repeats it.

@@ -131,13 +131,14 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Explain", &["Plan"], Users(Editor)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete", "Rollback", "UpdateRollout"], Users(Editor)),
-    ("meshstore.mesh.v1.Mesh", &["Get", "Watch", "History", "Diff"], Users(Viewer)),
+    ("meshstore.mesh.v1.Mesh", &["Get", "ListStatuses", "Describe", "Watch", "History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",
         &["DescribeCluster", "GeneratePeeringToken", "Join", "ListLagging", "RemovePeer", "Verify"],
         Users(Administrator),
     ),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),
+    ("meshstore.mesh.v1.KeyBrowser", &["ListKeys", "DescribeKey", "ListGrants"], Users(Administrator)),
     ("meshstore.member.v1.Membership", &["CreateMemberToken", "Backup"], Users(Administrator)),
     ("meshstore.member.v1.Membership", &["ListAddresses"], Users(Viewer)),
     (
@@ -149,6 +150,7 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
             "CreateCredential",
             "IssueCertificate",
             "Revoke",
+            "PlanRevocation",
             "ListIssued",
             "RotateCa",
             "CreateCaCsr",

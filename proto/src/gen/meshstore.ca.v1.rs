@@ -190,6 +190,15 @@ pub struct RevokeResponse {
     #[prost(uint32, tag = "2")]
     pub tokens: u32,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanRevocationResponse {
+    /// The first 1,000 certificates, newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<IssuedCertificate>,
+    /// The number of all of them, up to 50,000.
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListIssuedRequest {
     /// Maximum number of certificates to return; 0 means 100. A page may have fewer, even none, and still have a
@@ -748,6 +757,36 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the valid certificates that Revoke would revoke now. It changes nothing, and needs no reason.
+        pub async fn plan_revocation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanRevocationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.ca.v1.CertificateAuthority/PlanRevocation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "meshstore.ca.v1.CertificateAuthority",
+                        "PlanRevocation",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the issued certificates that have not expired, newest first, in pages.
         pub async fn list_issued(
             &mut self,
@@ -971,6 +1010,14 @@ pub mod certificate_authority_server {
             &self,
             request: tonic::Request<super::RevokeRequest>,
         ) -> std::result::Result<tonic::Response<super::RevokeResponse>, tonic::Status>;
+        /// Lists the valid certificates that Revoke would revoke now. It changes nothing, and needs no reason.
+        async fn plan_revocation(
+            &self,
+            request: tonic::Request<super::RevokeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanRevocationResponse>,
+            tonic::Status,
+        >;
         /// Lists the issued certificates that have not expired, newest first, in pages.
         async fn list_issued(
             &self,
@@ -1367,6 +1414,55 @@ pub mod certificate_authority_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.ca.v1.CertificateAuthority/PlanRevocation" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanRevocationSvc<T: CertificateAuthority>(pub Arc<T>);
+                    impl<
+                        T: CertificateAuthority,
+                    > tonic::server::UnaryService<super::RevokeRequest>
+                    for PlanRevocationSvc<T> {
+                        type Response = super::PlanRevocationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CertificateAuthority>::plan_revocation(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanRevocationSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

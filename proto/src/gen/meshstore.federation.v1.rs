@@ -166,6 +166,21 @@ pub struct PeerStatus {
     /// What the peer has rejected of this cluster's exports and trust bundle, each with the reason.
     #[prost(string, repeated, tag = "13")]
     pub rejections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The root hash of the last verified tree of the peer's CA log, lower-case hexadecimal. Empty before the first one.
+    #[prost(string, tag = "14")]
+    pub ca_log_root_hash: ::prost::alloc::string::String,
+    /// The peer's root certificates that this cluster trusts.
+    #[prost(message, repeated, tag = "15")]
+    pub roots: ::prost::alloc::vec::Vec<PeerRoot>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRoot {
+    /// SHA-256 of the certificate, lower-case hexadecimal.
+    #[prost(string, tag = "1")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// When the certificate expires, in Unix seconds.
+    #[prost(uint64, tag = "2")]
+    pub not_after: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLaggingRequest {}

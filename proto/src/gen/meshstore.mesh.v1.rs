@@ -26,6 +26,10 @@ pub struct ApplyRequest {
     /// Why the change is made, for the history.
     #[prost(string, tag = "5")]
     pub message: ::prost::alloc::string::String,
+    /// The `changes` that a dry run or Plan has returned for this request. The change is rejected if one of their resources has
+    /// been created, updated or deleted since then. Empty means no such check.
+    #[prost(message, repeated, tag = "6")]
+    pub planned: ::prost::alloc::vec::Vec<Change>,
 }
 /// A stored resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -280,7 +284,8 @@ pub struct ApplyResponse {
     /// The new store revision; 0 if nothing was stored.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// What happened to each resource, or would happen without the dry run.
+    /// What happened to each resource, or would happen without the dry run. After a dry run, each `mod_revision` is that of the
+    /// stored resource, or 0.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
     /// Empty: a rejected change has an error status with a Rejection. Only servers of earlier releases report errors here.
@@ -320,6 +325,69 @@ pub struct GetResponse {
     /// The DNS domain of Services, by default "cluster.local".
     #[prost(string, tag = "4")]
     pub cluster_domain: ::prost::alloc::string::String,
+}
+/// What the control plane has found out about a stored resource.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResourceStatus {
+    /// The resource. Its field `json` is empty.
+    #[prost(message, optional, tag = "1")]
+    pub resource: ::core::option::Option<Resource>,
+    /// What manages the resource: "user", "registration", "federation", or a controller such as "controller/kubernetes".
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// The conditions of its `status`, also those of its parents and listeners.
+    #[prost(message, repeated, tag = "3")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+    /// Settings that have no effect or an unexpected one, and that no condition names.
+    #[prost(message, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
+}
+/// A condition, as Kubernetes defines it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Condition {
+    /// For example "Accepted" or "ResolvedRefs".
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    /// "True", "False" or "Unknown".
+    #[prost(string, tag = "2")]
+    pub status: ::prost::alloc::string::String,
+    /// One word, for example "RefNotFound".
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// What is wrong; may be empty.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// The name of the parent, ancestor or listener that the condition is about. Empty for the whole resource.
+    #[prost(string, tag = "5")]
+    pub scope: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListStatusesResponse {
+    /// The store revision that was read.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// One entry for each resource that the caller may read.
+    #[prost(message, repeated, tag = "2")]
+    pub statuses: ::prost::alloc::vec::Vec<ResourceStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeResponse {
+    /// The resource's name, conditions and warnings.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<ResourceStatus>,
+    /// The resource, ready to be edited. Confidential values are redacted, and Apply rejects their placeholders. Unless Kubernetes
+    /// owns the resource, the document has a `metadata.resourceVersion`, so that an edited copy cannot overwrite a later change.
+    #[prost(string, tag = "2")]
+    pub yaml: ::prost::alloc::string::String,
+    /// The existing resources that it names, as far as the caller may read them. Their field `json` is empty.
+    #[prost(message, repeated, tag = "3")]
+    pub references: ::prost::alloc::vec::Vec<Resource>,
+    /// The resources that name it, in the same way. A response has the first 200.
+    #[prost(message, repeated, tag = "4")]
+    pub referrers: ::prost::alloc::vec::Vec<Resource>,
+    /// Further resources may name it.
+    #[prost(bool, tag = "5")]
+    pub more_referrers: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
@@ -384,6 +452,10 @@ pub struct DeleteRequest {
     /// Why the change is made, for the history.
     #[prost(string, tag = "7")]
     pub message: ::prost::alloc::string::String,
+    /// The `changes` that a dry run or Plan has returned for this request. The change is rejected if one of their resources has
+    /// been created, updated or deleted since then. Empty means no such check.
+    #[prost(message, repeated, tag = "8")]
+    pub planned: ::prost::alloc::vec::Vec<Change>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteResponse {
@@ -666,6 +738,56 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Get"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the resources with their conditions and warnings, and without their content. An empty field matches all.
+        pub async fn list_statuses(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResourceName>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStatusesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Mesh/ListStatuses",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "ListStatuses"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns one resource as YAML, with its status, the resources that it refers to, and those that refer to it.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResourceName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Mesh/Describe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Sends the resources that Get would return, and then their changes, in order and without gaps. After `UNAVAILABLE`, resume
         /// on any member from the last revision. After `OUT_OF_RANGE`, that revision is compacted: start again without one.
         pub async fn watch(
@@ -837,6 +959,22 @@ pub mod mesh_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
+        /// Lists the resources with their conditions and warnings, and without their content. An empty field matches all.
+        async fn list_statuses(
+            &self,
+            request: tonic::Request<super::ResourceName>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStatusesResponse>,
+            tonic::Status,
+        >;
+        /// Returns one resource as YAML, with its status, the resources that it refers to, and those that refer to it.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::ResourceName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
@@ -1029,6 +1167,92 @@ pub mod mesh_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Mesh/ListStatuses" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListStatusesSvc<T: Mesh>(pub Arc<T>);
+                    impl<T: Mesh> tonic::server::UnaryService<super::ResourceName>
+                    for ListStatusesSvc<T> {
+                        type Response = super::ListStatusesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResourceName>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mesh>::list_statuses(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListStatusesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Mesh/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: Mesh>(pub Arc<T>);
+                    impl<T: Mesh> tonic::server::UnaryService<super::ResourceName>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResourceName>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mesh>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6351,6 +6575,568 @@ pub mod observe_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Observe";
     impl<T> tonic::server::NamedService for ObserveServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListKeysRequest {
+    /// Only keys that start with it. Empty means all keys.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The page starts at this key, for example at `next_start` of the previous page. Empty starts at the first key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListKeysResponse {
+    /// The store's revision.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// At most 100 entries, in the order of their keys.
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<KeyEntry>,
+    /// Where the next page starts; empty after the last one.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next_start: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyEntry {
+    /// A whole key, or a prefix that ends with the delimiter.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Whether the entry stands for all keys that start with `key`. The other fields are not set then.
+    #[prost(bool, tag = "2")]
+    pub is_prefix: bool,
+    /// The revision that last changed the key.
+    #[prost(int64, tag = "3")]
+    pub mod_revision: i64,
+    /// The length of the value.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes: u64,
+    /// Whether the key expires with a lease.
+    #[prost(bool, tag = "5")]
+    pub has_lease: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeKeyRequest {
+    /// The whole key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeKeyResponse {
+    /// At most ten versions, newest first. The store may have compacted earlier ones.
+    #[prost(message, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<KeyVersion>,
+    /// The revision that created the key.
+    #[prost(int64, tag = "2")]
+    pub create_revision: i64,
+    /// The ID of the key's lease in hexadecimal, as etcdctl prints it. Empty without a lease.
+    #[prost(string, tag = "3")]
+    pub lease: ::prost::alloc::string::String,
+    /// The TTL with which the lease was granted.
+    #[prost(uint64, tag = "4")]
+    pub lease_ttl_seconds: u64,
+    /// Whether the values are left out, because they may be secret. This holds for the mesh's own keys below "/mesh/", and for the
+    /// Secrets of a Kubernetes API server below "/registry/secrets/".
+    #[prost(bool, tag = "5")]
+    pub is_confidential: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyVersion {
+    /// The revision that wrote this version.
+    #[prost(int64, tag = "1")]
+    pub mod_revision: i64,
+    /// The number of writes since the key was created.
+    #[prost(int64, tag = "2")]
+    pub version: i64,
+    /// The first 32 KiB of the value.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+    /// The length of the whole value.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListGrantsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGrantsResponse {
+    /// Ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub grants: ::prost::alloc::vec::Vec<GrantUse>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantUse {
+    /// The name of the StoreGrant.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The prefix of its keys.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The service accounts that may write, as `NAMESPACE/NAME`.
+    #[prost(string, repeated, tag = "3")]
+    pub writers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The service accounts that may only read.
+    #[prost(string, repeated, tag = "4")]
+    pub readers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The size of the keys with the prefix, as the grant's limit counts it.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// That limit.
+    #[prost(uint64, tag = "6")]
+    pub bytes_max: u64,
+}
+/// Generated client implementations.
+pub mod key_browser_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows the keys of the store as a tree, as the responding member has them. It changes nothing. Callers need an administrator's
+    /// certificate. Applications use the etcd API instead.
+    #[derive(Debug, Clone)]
+    pub struct KeyBrowserClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> KeyBrowserClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KeyBrowserClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            KeyBrowserClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the keys and the prefixes that are directly below a prefix, in pages. The delimiter is "/". The cost of a page does
+        /// not depend on the number of keys below its prefixes.
+        pub async fn list_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.KeyBrowser/ListKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.KeyBrowser", "ListKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the last versions of one key, and its lease.
+        pub async fn describe_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.KeyBrowser/DescribeKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.KeyBrowser", "DescribeKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the StoreGrants, each with the size of its keys.
+        pub async fn list_grants(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListGrantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGrantsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.KeyBrowser/ListGrants",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.KeyBrowser", "ListGrants"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod key_browser_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with KeyBrowserServer.
+    #[async_trait]
+    pub trait KeyBrowser: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the keys and the prefixes that are directly below a prefix, in pages. The delimiter is "/". The cost of a page does
+        /// not depend on the number of keys below its prefixes.
+        async fn list_keys(
+            &self,
+            request: tonic::Request<super::ListKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKeysResponse>,
+            tonic::Status,
+        >;
+        /// Returns the last versions of one key, and its lease.
+        async fn describe_key(
+            &self,
+            request: tonic::Request<super::DescribeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKeyResponse>,
+            tonic::Status,
+        >;
+        /// Lists the StoreGrants, each with the size of its keys.
+        async fn list_grants(
+            &self,
+            request: tonic::Request<super::ListGrantsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGrantsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Shows the keys of the store as a tree, as the responding member has them. It changes nothing. Callers need an administrator's
+    /// certificate. Applications use the etcd API instead.
+    #[derive(Debug)]
+    pub struct KeyBrowserServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> KeyBrowserServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for KeyBrowserServer<T>
+    where
+        T: KeyBrowser,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/meshstore.mesh.v1.KeyBrowser/ListKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListKeysSvc<T: KeyBrowser>(pub Arc<T>);
+                    impl<
+                        T: KeyBrowser,
+                    > tonic::server::UnaryService<super::ListKeysRequest>
+                    for ListKeysSvc<T> {
+                        type Response = super::ListKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyBrowser>::list_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.KeyBrowser/DescribeKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeKeySvc<T: KeyBrowser>(pub Arc<T>);
+                    impl<
+                        T: KeyBrowser,
+                    > tonic::server::UnaryService<super::DescribeKeyRequest>
+                    for DescribeKeySvc<T> {
+                        type Response = super::DescribeKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyBrowser>::describe_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.KeyBrowser/ListGrants" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListGrantsSvc<T: KeyBrowser>(pub Arc<T>);
+                    impl<
+                        T: KeyBrowser,
+                    > tonic::server::UnaryService<super::ListGrantsRequest>
+                    for ListGrantsSvc<T> {
+                        type Response = super::ListGrantsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListGrantsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KeyBrowser>::list_grants(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListGrantsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for KeyBrowserServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.KeyBrowser";
+    impl<T> tonic::server::NamedService for KeyBrowserServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command}
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
-const FILES: [&str; 23] = [
+const FILES: [&str; 24] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -28,6 +28,7 @@ const FILES: [&str; 23] = [
     "meshstore/internal/ratelimit.proto",
     "meshstore/internal/route.proto",
     "meshstore/internal/workloads.proto",
+    "meshstore/key_browser.proto",
     "meshstore/mesh.proto",
     "meshstore/upgrade.proto",
     "prometheus/remote_write.proto",
@@ -39,12 +40,13 @@ const ETCD_FILES: [&str; 5] =
     ["etcd/auth.proto", "etcd/election.proto", "etcd/kv.proto", "etcd/lock.proto", "etcd/rpc.proto"];
 
 /// The files in [`proto::API_DESCRIPTORS`], in the order of the book's reference.
-const API_FILES: [&str; 6] = [
+const API_FILES: [&str; 7] = [
     "meshstore/mesh.proto",
     "meshstore/explain.proto",
     "meshstore/ca.proto",
     "istio/ca.proto",
     "meshstore/federation.proto",
+    "meshstore/key_browser.proto",
     "meshstore/upgrade.proto",
 ];
 
