@@ -1,5 +1,6 @@
 //! Reads the published state.
 
+use std::ops::ControlFlow;
 use std::sync::{Arc, atomic::Ordering};
 
 use arc_swap::Guard;
@@ -8,7 +9,7 @@ use engine::Engine;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
-    Access, Alarm, Auth, AuthRejection, AuthVersion, Command, Failure, GrantUsage, Lease, Principal, Range,
+    Access, Alarm, Auth, AuthRejection, AuthVersion, Command, Failure, GrantUsage, KeyValue, Lease, Principal, Range,
     RangeResponse, ReadCost, ReadOnlyTxn, Rejection, StoreError, TxnResponse, WatchHub, indexed_read,
     key_set::KeySet,
     layout,
@@ -61,7 +62,7 @@ impl View {
     }
 
     /// Like [`View::range`], but returns `None` if that would take more than `bytes_max` bytes of memory, as
-    /// [`KeyValue::bytes`](crate::KeyValue::bytes) counts them.
+    /// [`KeyValue::bytes`] counts them.
     ///
     /// # Errors
     /// The errors of [`View::range`].
@@ -85,6 +86,21 @@ impl View {
     /// [`Failure::Storage`] if a cached row is corrupt.
     pub fn range_from_memory(&self, range: &Range, keys_max: usize) -> Result<Option<RangeResponse>, Failure> {
         Ok(indexed_read::range_from_memory(&self.shared(), range, keys_max)?)
+    }
+
+    /// The first key of a range at the latest revision. Unlike [`View::range`], this does not count the other keys.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the engine fails.
+    pub fn first_key(&self, keys: &KeyRange) -> Result<Option<KeyValue>, StoreError> {
+        let shared = self.shared();
+        let mut reader = shared.reader()?;
+        let mut first = None;
+        reader.scan(keys, reader.revision(), |found| {
+            first = Some(found.whole()?);
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(first)
     }
 
     /// Runs a read-only transaction at the latest published revision.

@@ -25,6 +25,9 @@ use tasks::{Supervisor, TaskGroup};
 use tonic::{codec::CompressionEncoding::Gzip, service::Routes};
 use tracing::{error, info, warn};
 
+use proto::mesh::key_browser_server::{KeyBrowser, KeyBrowserServer};
+
+use crate::services::key_browser::KeyBrowserService;
 use crate::{
     auth::{authenticator::Authenticator, simple_tokens::SimpleTokens},
     background::{auto_compaction, cluster_version, corruption_check, disk_space, learner_promotion, publish_member},
@@ -380,6 +383,11 @@ impl Member {
             state: self.state.clone(),
             snapshots: self.snapshots.clone(),
         })
+    }
+
+    /// The service `KeyBrowser`. It does not check its callers, so only a port that does may serve it.
+    pub fn key_browser(&self) -> KeyBrowserServer<impl KeyBrowser + use<>> {
+        KeyBrowserServer::new(KeyBrowserService(Arc::clone(&self.core)))
     }
 
     /// The CA log as this member has applied it.

@@ -6,6 +6,7 @@ mod deadlines;
 mod disk;
 mod dropped;
 mod hash_kv;
+mod key_browser;
 mod leases;
 mod long_range;
 mod maintenance;
