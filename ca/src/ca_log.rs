@@ -65,8 +65,8 @@ pub use self::{
     view::CaLogView,
 };
 pub(crate) use self::{
-    command::PARENTS_MAX, member_token::NO_MEMBER, prune::RECORD_GRACE, revocation::RevokedCertificate,
-    serial_numbers::in_lineage_of,
+    command::PARENTS_MAX, listing::command_of, member_token::NO_MEMBER, prune::RECORD_GRACE,
+    revocation::RevokedCertificate, serial_numbers::in_lineage_of,
 };
 use self::{
     record::{Head, Token, key},

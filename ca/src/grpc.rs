@@ -22,8 +22,9 @@ use proto::{
         CreateCaCsrRequest, CreateCaCsrResponse, CreateCredentialRequest, CreateCredentialResponse,
         CreateJoinTokenRequest, CreateJoinTokenResponse, DeleteJoinTokenRequest, DeleteJoinTokenResponse,
         IssueCertificateRequest, IssueCertificateResponse, ListCasRequest, ListCasResponse, ListIssuedRequest,
-        ListIssuedResponse, ListJoinTokensRequest, ListJoinTokensResponse, PlugInCaRequest, PlugInCaResponse,
-        ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateCaRequest, RotateCaResponse,
+        ListIssuedResponse, ListJoinTokensRequest, ListJoinTokensResponse, PlanRevocationResponse, PlugInCaRequest,
+        PlugInCaResponse, ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateCaRequest,
+        RotateCaResponse,
         certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer},
     },
     istio_ca::{
@@ -228,6 +229,14 @@ impl CertificateAuthority for CaAdminService {
     async fn revoke(&self, request: Request<RevokeRequest>) -> Result<Response<RevokeResponse>, Status> {
         let administrator = self.require_admin(&request)?;
         revocation::revoke(&self.0, request.into_inner(), &administrator).await
+    }
+
+    async fn plan_revocation(
+        &self,
+        request: Request<RevokeRequest>,
+    ) -> Result<Response<PlanRevocationResponse>, Status> {
+        self.require_admin(&request)?;
+        revocation::plan(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_issued(&self, request: Request<ListIssuedRequest>) -> Result<Response<ListIssuedResponse>, Status> {

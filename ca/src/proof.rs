@@ -6,13 +6,14 @@
 //!   (4 bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
 
 use bytes::Bytes;
+use proto::ca::ProveResponse;
 use sha2::{Digest, Sha256};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer, time::ASN1Time};
 
 use crate::{
     algorithm::Algorithm,
     ca_log::{
-        TreeHead,
+        CaLogCommand, TreeHead, command_of,
         merkle::{leaf, node},
     },
     codec::Reader,
@@ -65,6 +66,19 @@ pub struct SignedTreeHead {
 }
 
 impl SignedTreeHead {
+    /// The tree head of a response, which is not verified yet.
+    ///
+    /// # Errors
+    /// [`ProofError::Malformed`] if its root hash has the wrong length.
+    pub fn of(response: &ProveResponse) -> Result<Self, ProofError> {
+        Ok(Self {
+            head: TreeHead { size: response.tree_size, root: hash(&response.sha256_root_hash)? },
+            timestamp: response.timestamp,
+            signature: response.tree_head_signature.clone(),
+            issuing: response.issuing_certificate.clone(),
+        })
+    }
+
     /// The to-be-signed bytes: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be mistaken for a certificate,
     /// which begins with 0x30.
     pub(crate) fn signed_bytes(head: &TreeHead, timestamp: u64) -> Vec<u8> {
@@ -115,6 +129,33 @@ fn parse<'a>(der: &'a [u8], what: &'static str) -> Result<X509Certificate<'a>, P
 
 fn is_signed(by: &X509Certificate<'_>, message: &[u8], signature: &[u8]) -> bool {
     Algorithm::of(by.public_key()).is_some_and(|algorithm| algorithm.verifies(by.public_key().raw, message, signature))
+}
+
+/// The hashes of an audit path or a consistency proof, as a response has them.
+///
+/// # Errors
+/// [`ProofError::Malformed`] if one has the wrong length.
+pub fn hashes(path: &[Bytes]) -> Result<Vec<Hash>, ProofError> {
+    path.iter().map(|one| hash(one)).collect()
+}
+
+fn hash(bytes: &[u8]) -> Result<Hash, ProofError> {
+    bytes.try_into().map_err(|_| ProofError::Malformed("hash"))
+}
+
+/// Verifies that a CA of the mesh has signed the tree head of a response, and that this tree has the entry which
+/// issued the certificate. `serial`: lower-case hexadecimal. `roots`: the mesh's root certificates, DER.
+///
+/// # Errors
+/// The first check that fails.
+pub fn verify_serial<R: AsRef<[u8]>>(response: &ProveResponse, serial: &str, roots: &[R]) -> Result<(), ProofError> {
+    let signed = SignedTreeHead::of(response)?;
+    signed.verify(roots)?;
+    verify_inclusion(&signed.head, response.leaf_index, &response.leaf_input, &hashes(&response.audit_path)?)?;
+    match command_of(&response.leaf_input) {
+        Ok(CaLogCommand::Issue(issue)) if const_hex::encode(issue.serial) == serial => Ok(()),
+        _ => Err(ProofError::OtherCertificate),
+    }
 }
 
 /// The serial number of a certificate, as the CA log writes it: lower-case hexadecimal. `certificate`: DER.

@@ -5,7 +5,7 @@
 use engine::Engine;
 
 use super::{
-    CaLogCommand, CaLogError, CaLogView, Caller, KEYSPACE, Revocation,
+    CaLogCommand, CaLogError, CaLogView, Caller, KEYSPACE, Revocation, RevocationTarget,
     leaf_index::LeafIndex,
     record::{IssuedRecord, key},
     rows::Rows,
@@ -108,6 +108,21 @@ impl CaLogView {
         cursor.status()?;
         Ok(page)
     }
+
+    /// The certificates that a revocation of `target` would invalidate now, newest first. Reads the whole CA log.
+    pub(crate) fn revocable(&self, target: &RevocationTarget) -> Result<Vec<ListedCertificate>, CaLogError> {
+        let engine = self.engine();
+        let now = head(&engine)?.time;
+        let mut certificates = Vec::new();
+        for leaf_index in self.find(target)?.0.into_iter().rev() {
+            let Some(row) = engine.get(KEYSPACE, &key::issued(leaf_index))? else { continue };
+            let listed = with_caller(&engine, IssuedRecord::decode(&row)?)?;
+            if listed.record.not_after > now && listed.revocation.is_none() {
+                certificates.push(listed);
+            }
+        }
+        Ok(certificates)
+    }
 }
 
 fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificate, CaLogError> {
@@ -122,7 +137,7 @@ fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificat
 }
 
 /// The command in the bytes of a certificate's entry.
-fn command_of(entry: &[u8]) -> Result<CaLogCommand, DecodeError> {
+pub(crate) fn command_of(entry: &[u8]) -> Result<CaLogCommand, DecodeError> {
     let mut input = Reader::new(entry, "entry row");
     let (_time, command, _tbs_hash): (_, _, [u8; 32]) = (input.time()?, input.bytes()?, input.array()?);
     input.finish()?;

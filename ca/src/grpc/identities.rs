@@ -20,7 +20,7 @@ use crate::{
 
 /// Number of certificates listed by default, and at most.
 const LIST_DEFAULT: usize = 100;
-const LIST_MAX: usize = 1000;
+pub(super) const LIST_MAX: usize = 1000;
 
 pub(super) async fn list_issued(
     issuer: &Arc<Issuer>,
@@ -48,7 +48,7 @@ pub(super) async fn list_issued(
     })
 }
 
-fn listed(issued: &ListedCertificate) -> IssuedCertificate {
+pub(super) fn listed(issued: &ListedCertificate) -> IssuedCertificate {
     let record = &issued.record;
     IssuedCertificate {
         serial: const_hex::encode(record.serial),

@@ -1,10 +1,13 @@
 //! Revocation, for administrators.
 
-use proto::ca::{RevokeRequest, RevokeResponse, revoke_request::Target};
+use proto::ca::{PlanRevocationResponse, RevokeRequest, RevokeResponse, revoke_request::Target};
 use tonic::{Response, Status};
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use super::{invalid, status};
+use super::{
+    identities::{LIST_MAX, listed},
+    invalid, status,
+};
 use crate::{
     ca_log::RevocationTarget,
     issuer::{Issuer, RevocationCounts},
@@ -24,6 +27,16 @@ pub(super) async fn revoke(
     let revoked = issuer.revoke(target, request.reason, administrator).await;
     let RevocationCounts { certificates, tokens } = revoked.map_err(status)?;
     Ok(proto::audited(RevokeResponse { certificates, tokens }, event))
+}
+
+/// The certificates that [`revoke`] would revoke.
+pub(super) async fn plan(issuer: &Issuer, request: RevokeRequest) -> Result<PlanRevocationResponse, Status> {
+    let target = target(issuer, request.target)?;
+    let found = issuer.read(move |ca_log| ca_log.revocable(&target)).await.map_err(status)?;
+    Ok(PlanRevocationResponse {
+        certificates: found.iter().take(LIST_MAX).map(listed).collect(),
+        total: u32::try_from(found.len()).unwrap_or(u32::MAX),
+    })
 }
 
 fn describe(target: &Target) -> String {

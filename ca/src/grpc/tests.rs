@@ -168,6 +168,41 @@ async fn a_workload_joins_by_token_and_renews_by_certificate() {
 }
 
 #[tokio::test]
+async fn a_plan_lists_the_certificates_that_the_revocation_then_revokes() {
+    let server = TestServer::start().await;
+    let issuer = &server.setup.issuer;
+    let first = issuer.renew(id("default", "a"), None, csr(), None).await.unwrap().record.serial;
+    let renewal = issuer.renew(id("default", "a"), Some(first), csr(), None).await.unwrap().record.serial;
+    issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
+    let target = Some(proto::ca::revoke_request::Target::Serial(first.to_vec().into()));
+    let request = RevokeRequest { target, reason: "copied".to_owned() };
+    let mut admin = server.admin().await;
+
+    let plan = admin.plan_revocation(request.clone()).await.unwrap().into_inner();
+    let serials: Vec<_> = plan.certificates.into_iter().map(|certificate| certificate.serial).collect();
+    assert_eq!(serials, [renewal, first].map(const_hex::encode));
+    assert_eq!(admin.revoke(request.clone()).await.unwrap().into_inner().certificates, plan.total);
+    assert_eq!(admin.plan_revocation(request).await.unwrap().into_inner().total, 0);
+}
+
+#[tokio::test]
+async fn a_proof_verifies_only_for_its_serial_number_and_its_roots() {
+    use crate::proof::{ProofError, verify_serial};
+    let server = TestServer::start().await;
+    let issued = server.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
+    let serial = const_hex::encode(issued.record.serial);
+    let request = ProveRequest { serial: serial.clone(), first_tree_size: 0 };
+    let proof = server.admin().await.prove(request).await.unwrap().into_inner();
+    let roots = server.bundle.roots();
+
+    assert_eq!(verify_serial(&proof, &serial, roots), Ok(()));
+    assert_eq!(verify_serial(&proof, &"7f".repeat(16), roots), Err(ProofError::OtherCertificate));
+    assert_eq!(verify_serial(&proof, &serial, &roots[..0]), Err(ProofError::Signer));
+    let moved = ProveResponse { leaf_index: proof.leaf_index - 1, ..proof };
+    assert_eq!(verify_serial(&moved, &serial, roots), Err(ProofError::NotIncluded));
+}
+
+#[tokio::test]
 async fn an_unauthenticated_caller_is_rejected() {
     let server = TestServer::start().await;
     let token = server.token().await;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use ca::{
     Time, TreeHead,
-    proof::{self, ProofError, SignedTreeHead},
+    proof::{self, ProofError, SignedTreeHead, hashes},
 };
 use proto::ca::{ProveRequest, ProveResponse, proofs_client::ProofsClient};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ const REPORT_TIME: Duration = Duration::from_hours(24);
 pub(crate) struct VerifiedTreeHead {
     /// 0 before the first one.
     pub(crate) size: u64,
-    root: [u8; 32],
+    pub(crate) root: [u8; 32],
     /// The last time that a tree was inconsistent with the previous one.
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
@@ -103,19 +103,6 @@ pub(crate) fn check_included(
 
 /// The tree head of a response, if a CA that chains to `roots` has signed it.
 fn signed_head(proofs: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
-    let signed = SignedTreeHead {
-        head: TreeHead { size: proofs.tree_size, root: hash(&proofs.sha256_root_hash)? },
-        timestamp: proofs.timestamp,
-        signature: proofs.tree_head_signature.clone(),
-        issuing: proofs.issuing_certificate.clone(),
-    };
+    let signed = SignedTreeHead::of(proofs)?;
     signed.verify(roots.roots()).map(|()| signed.head)
-}
-
-fn hashes(path: &[impl AsRef<[u8]>]) -> Result<Vec<[u8; 32]>, ProofError> {
-    path.iter().map(|one| hash(one.as_ref())).collect()
-}
-
-fn hash(bytes: &[u8]) -> Result<[u8; 32], ProofError> {
-    bytes.try_into().map_err(|_| ProofError::Malformed("hash"))
 }

@@ -7,9 +7,10 @@ use std::time::SystemTime;
 
 use client::{Client, ClientError, Get};
 use control::federation::FederationWatch;
-use proto::federation::{Gateway, ListPeersResponse, PeerStatus};
+use proto::federation::{Gateway, ListPeersResponse, PeerRoot, PeerStatus};
 use resources::kinds::peer_state::{PeerGateway, Peering, Trust};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead, error::FailureReason};
 
@@ -131,6 +132,16 @@ pub(crate) fn gateway_to_wire(gateway: &PeerGateway) -> Gateway {
     Gateway { address: gateway.address.clone(), locality: gateway.locality.clone(), unreachable: gateway.unreachable }
 }
 
+/// The roots by which this cluster verifies the peer's servers.
+fn trusted_roots(peering: Peering<'_>) -> Vec<PeerRoot> {
+    let roots = peering.for_servers().and_then(|bundle| tls::certificates(bundle.roots.as_bytes(), "roots").ok());
+    let describe = |root| PeerRoot {
+        fingerprint: const_hex::encode(Sha256::digest(&root)),
+        not_after: tls::not_after(&[root]).map_or(0, types::unix_seconds),
+    };
+    roots.into_iter().flatten().map(describe).collect()
+}
+
 /// The time in Unix seconds.
 pub(crate) fn now() -> u64 {
     types::unix_seconds(SystemTime::now())
@@ -173,6 +184,12 @@ impl PeerStatusReader {
                 exports: view.export_names(&peer),
                 ca_log_size: status.ca_log.size,
                 ca_log_problem: status.ca_log.problem(status.connected),
+                ca_log_root_hash: if status.ca_log.size > 0 {
+                    const_hex::encode(status.ca_log.root)
+                } else {
+                    String::new()
+                },
+                roots: trusted_roots(peer.peering()),
                 rejections: status.rejected_by_peer,
             });
         }

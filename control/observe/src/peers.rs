@@ -31,6 +31,10 @@ pub struct PeerDescription {
     pub exports: Vec<String>,
     /// The entries of its CA log at the last check.
     pub ca_log_size: u64,
+    /// The root hash of those entries, hexadecimal; empty before the first check.
+    pub ca_log_root_hash: String,
+    /// The SHA-256 fingerprints of its trusted root certificates, hexadecimal.
+    pub root_fingerprints: Vec<String>,
     /// Its problems, as messages.
     pub problems: Vec<String>,
 }
@@ -63,6 +67,8 @@ impl From<PeerStatus> for PeerDescription {
             imports,
             exports,
             ca_log_size,
+            ca_log_root_hash: peer.ca_log_root_hash,
+            root_fingerprints: peer.roots.into_iter().map(|root| root.fingerprint).collect(),
             problems,
         }
     }
