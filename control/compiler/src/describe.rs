@@ -27,7 +27,7 @@ use crate::{
     mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
     translate::Translator,
 };
-use effects::{DescribedService, services_at};
+use effects::DescribedService;
 
 pub use index::ResourceFault;
 pub use rollouts::RolloutDescription;
@@ -129,19 +129,6 @@ pub struct ResourceDescription {
     pub yaml: String,
 }
 
-/// A resource that a search found.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FoundResource {
-    /// The kind, for example `VirtualService`.
-    pub kind: String,
-    /// Its namespace.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-    /// Namespace and name of the first service whose requests it changes.
-    pub service: Option<(String, String)>,
-}
-
 impl Default for MeshDescription {
     /// A mesh without configuration.
     fn default() -> Self {
@@ -221,32 +208,10 @@ impl MeshDescription {
 
     /// At most `max` resources whose names contain `text`, in lower case.
     /// `is_in_scope` selects their namespaces.
-    pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<FoundResource> {
-        let Some((compiled, by_host)) = self.indexed() else { return Vec::new() };
-        let found = compiled
-            .snapshot
-            .iter()
-            .filter(|stored| stored.id().name.contains(text) && is_in_scope(&stored.id().namespace))
-            .take(max);
-        let service = |stored: &Arc<StoredResource>| {
-            // Uses a gateway's first virtual service instead, since testing the gateway against every host would be
-            // slow.
-            let mut bound = services_at(&compiled, stored.id());
-            let stored = bound.next().map_or(stored, |(service, _)| service);
-            let routes = routes::served(&Translator::new(&compiled), stored);
-            let affected = compiled
-                .registry
-                .all()
-                .find(|host| DescribedService::new(&compiled, &by_host, host).effect_of(stored, &routes).is_some());
-            affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
-        };
-        let describe = |stored: &Arc<StoredResource>| FoundResource {
-            kind: stored.id().kind.name().to_owned(),
-            namespace: stored.id().namespace.clone(),
-            name: stored.id().name.clone(),
-            service: service(stored),
-        };
-        found.map(describe).collect()
+    pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<resources::Id> {
+        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let ids = compiled.snapshot.iter().map(|stored| stored.id());
+        ids.filter(|id| id.name.contains(text) && is_in_scope(&id.namespace)).take(max).cloned().collect()
     }
 
     fn compiled(&self) -> Option<Arc<CompiledMesh>> {

@@ -40,8 +40,8 @@ pub use compile::{
 };
 pub use confine::refusals;
 pub use describe::{
-    DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
-    ResourceFault, RolloutDescription, ServiceDescription, SplitDescription,
+    DestinationDescription, EndpointDescription, MeshDescription, PortDescription, ResourceDescription, ResourceFault,
+    RolloutDescription, ServiceDescription, SplitDescription,
 };
 pub use encode::{
     endpoints::TLS_MODE_LABEL,
@@ -66,7 +66,7 @@ pub use model::{Client, Feature};
 pub use proxy::{NodeType, Pod, Proxy};
 pub use prune::{Deletions, Pruner};
 pub use selection::{has_labels, is_namespaced};
-pub use validate::{Conditions, Dependents, ValidationResult, validate_affected, validate_alone};
+pub use validate::{Conditions, Dependents, Relations, ValidationResult, validate_affected, validate_alone};
 pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 
 /// Constructors of Envoy's messages, for code that derives resources from compiled ones.

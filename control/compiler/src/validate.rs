@@ -18,6 +18,7 @@ mod mtls_conflicts;
 mod peer_edits;
 mod proxyless;
 mod references;
+mod relations;
 mod shared_proxies;
 mod unmatched_selectors;
 mod unprotected_hosts;
@@ -36,6 +37,7 @@ use references::{CheckTarget, References};
 
 pub use conditions::Conditions;
 pub use dependents::Dependents;
+pub use relations::Relations;
 
 pub(crate) use references::ingress::findings_after_move;
 
@@ -126,24 +128,30 @@ fn run_checks(
             .collect(),
     };
     for parsed in changed {
-        let [errors, mut warnings] = validate_alone(parsed);
-        // A ConfigMap alone does not show that an Ingress or its class reads it.
-        let is_read = || reads_config_map(&after.snapshot, &parsed.resource.id);
-        warnings.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());
+        let [errors, warnings] = validate_alone(parsed);
         result.errors.extend(errors);
-        result.warnings.extend(warnings);
+        result.warnings.extend(warnings_in(after, parsed, warnings));
         let conflicts = shared_proxies::errors(&parsed.resource, &before.snapshot, &after.snapshot);
         result.errors.extend(conflicts.into_iter().map(|error| parsed.origin.locate(error)));
-        let unenforceable = proxyless::warnings(&parsed.resource.id, &after.snapshot);
-        result.warnings.extend(unenforceable.into_iter().map(|warning| parsed.origin.locate(warning)));
-        let unmatched = unmatched_selectors::warning(&parsed.resource, &after.snapshot);
-        result.warnings.extend(unmatched.map(|warning| parsed.origin.locate(warning)));
         let peer_edit = peer_edits::warning(&parsed.resource, &before.snapshot, &after.snapshot);
         result.warnings.extend(peer_edit.map(|warning| parsed.origin.locate(warning)));
-        let empty_subsets = empty_subsets::warnings(&parsed.resource, after);
-        result.warnings.extend(empty_subsets.into_iter().map(|warning| parsed.origin.locate(warning)));
     }
     result
+}
+
+/// The warnings that hold for as long as a resource is in `mesh`, apart from those about its references. `own`: the
+/// warnings about the resource by itself.
+fn warnings_in(mesh: &Mesh, parsed: &ParsedResource, mut own: Vec<Diagnostic>) -> Vec<Diagnostic> {
+    let resource = &parsed.resource;
+    // A ConfigMap alone does not show that an Ingress or its class reads it.
+    let is_read = || reads_config_map(&mesh.snapshot, &resource.id);
+    own.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());
+    let others = proxyless::warnings(&resource.id, &mesh.snapshot)
+        .into_iter()
+        .chain(unmatched_selectors::warning(resource, &mesh.snapshot))
+        .chain(empty_subsets::warnings(resource, mesh));
+    own.extend(others.map(|warning| parsed.origin.locate(warning)));
+    own
 }
 
 /// Adds the line of the source, if the resource is among the changed ones.

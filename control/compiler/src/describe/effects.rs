@@ -323,7 +323,7 @@ impl<'a> DescribedService<'a> {
 }
 
 /// The virtual services of a gateway.
-pub(super) fn services_at<'a>(
+fn services_at<'a>(
     compiled: &'a CompiledMesh,
     gateway: &'a Id,
 ) -> impl Iterator<Item = (&'a Arc<StoredResource>, &'a VirtualService)> {

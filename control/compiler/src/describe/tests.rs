@@ -88,16 +88,10 @@ fn each_resource_says_what_it_does_to_a_service() {
 }
 
 #[test]
-fn a_search_finds_the_service_that_a_resource_changes() {
+fn a_search_finds_resources_by_a_part_of_their_names() {
     let found = described(BOOKINFO).find("book", |_| true, 10);
-    let found: Vec<_> =
-        found.iter().map(|one| (&*one.kind, &*one.name, one.service.as_ref().map(|(_, name)| &**name))).collect();
-    let expected = [
-        ("ServiceEntry", "books", Some("books.example.com")),
-        ("VirtualService", "bookinfo", Some("productpage")),
-        ("Gateway", "bookinfo", Some("productpage")),
-    ];
-    assert_eq!(found, expected);
+    let found: Vec<_> = found.iter().map(|id| (id.kind.name(), &*id.name)).collect();
+    assert_eq!(found, [("ServiceEntry", "books"), ("VirtualService", "bookinfo"), ("Gateway", "bookinfo")]);
     assert_eq!(described(BOOKINFO).find("", |_| true, 2).len(), 2);
 }
 

@@ -5,8 +5,10 @@
 //!   `Accepted` and `ResolvedRefs`, a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
 //!   For exports, see [`super::export_conditions`].
 
+use std::collections::BTreeSet;
+
 use resources::{
-    FieldError, Id, Kind, ROOT_NAMESPACE, Record, Spec, StoredResource,
+    Diagnostic, FieldError, Id, Kind, ParsedResource, ROOT_NAMESPACE, Record, Resource, Spec, StoredResource,
     kinds::{
         authorization_policy::is_dry_run,
         gateway_api::GROUP,
@@ -100,6 +102,20 @@ impl<'a> Conditions<'a> {
         let target = CheckTarget::Resource(id.clone());
         let found = References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
         [found.refusals(), found.unresolved, found.warnings].concat()
+    }
+
+    /// What `mesh apply` would warn of if it stored the resource again, and why routes of the resource are closed.
+    /// Unresolved references are conditions, and are not among these.
+    pub fn standing_warnings(&self, resource: &Resource) -> Vec<Diagnostic> {
+        let id = &resource.id;
+        let parsed = ParsedResource::from(resource.clone());
+        let [_, own] = parsed.validate();
+        let target = CheckTarget::Resource(id.clone());
+        let found = References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
+        let others = found.warnings.into_iter().chain(self.closures_of(id)).filter(|warning| warning.id == *id);
+        let others = others.map(|warning| parsed.origin.locate(warning));
+        let all: BTreeSet<_> = super::warnings_in(self.compiled, &parsed, own).into_iter().chain(others).collect();
+        all.into_iter().collect()
     }
 
     /// Why routes of a resource are closed or not served, with one error for each cause. Most kinds have no routes.
