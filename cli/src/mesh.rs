@@ -605,6 +605,7 @@ impl ApplyArgs {
             default_namespace,
             strict: self.strict,
             message: self.message.unwrap_or_default(),
+            planned: Vec::new(),
         };
         let response = client.mesh_apply(request).await;
         ChangeResult::of_apply(response, self.dry_run)?.await_and_print(&client, &self.wait, self.output).await
@@ -626,6 +627,7 @@ impl DeleteArgs {
             strict: self.strict,
             ignore_not_found: self.ignore_not_found,
             message: self.message.unwrap_or_default(),
+            planned: Vec::new(),
         };
         let as_apply = |DeleteResponse { revision, changes, errors, warnings }| ApplyResponse {
             revision,

@@ -6,6 +6,7 @@
 
 mod admission;
 mod connected;
+mod describe;
 mod get;
 mod grants;
 mod preview;
@@ -16,13 +17,17 @@ mod watch;
 mod wire;
 
 use client::{Client, Get};
+use compiler::CompiledMesh;
 use proto::mesh::{
-    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse, GetRequest, GetResponse,
-    HistoryRequest, HistoryResponse, Rejection, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
-    UpdateRolloutResponse, WatchRequest, mesh_server::Mesh,
+    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DescribeResponse, DiffRequest, DiffResponse,
+    GetRequest, GetResponse, HistoryRequest, HistoryResponse, ListStatusesResponse, Rejection, ResourceName,
+    RollbackRequest, RollbackResponse, UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, mesh_server::Mesh,
 };
 use resources::{Diagnostic, Documents, Id, Key, Kind, KindFilter};
-use std::collections::HashSet;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 use tonic::{Request, Response, Status};
 use types::{Revision, UserRole};
 
@@ -30,7 +35,7 @@ use crate::{
     cipher::Cipher,
     config_store::{Change, ConfigStore, Mode, Outcome, blocking},
     directory::Directory,
-    history::{Attribution, History, MESSAGE_BYTES_MAX},
+    history::{Attribution, History, MESSAGE_BYTES_MAX, key_of},
     metrics::Metrics,
     peer::{self, Caller},
     status::status,
@@ -73,7 +78,7 @@ impl Mesh for MeshApi {
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
-        let call = Box::pin(self.clone().apply_as(author.clone(), request.into_inner()));
+        let call = Box::pin(self.clone().apply_as(author.clone(), request.into_inner(), None));
         let response = self.admission.run(&author, call).await?;
         response.check()?;
         Ok(Response::new(response))
@@ -81,6 +86,16 @@ impl Mesh for MeshApi {
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         self.get_for(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_statuses(&self, request: Request<ResourceName>) -> Result<Response<ListStatusesResponse>, Status> {
+        let user = peer::require_role(&request, UserRole::Viewer)?;
+        self.list_statuses_for(&user, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn describe(&self, request: Request<ResourceName>) -> Result<Response<DescribeResponse>, Status> {
+        let user = peer::require_role(&request, UserRole::Viewer)?;
+        self.describe_for(&user, request.into_inner()).await.map(Response::new)
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
@@ -112,7 +127,7 @@ impl Mesh for MeshApi {
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
-        let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner()));
+        let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner(), None));
         let response = self.admission.run(&author, call).await?;
         Rejection::check(&response.errors, &response.warnings)?;
         Ok(Response::new(response))
@@ -120,8 +135,14 @@ impl Mesh for MeshApi {
 }
 
 impl MeshApi {
-    async fn apply_as(self, author: Caller, request: ApplyRequest) -> Result<ApplyResponse, Status> {
-        let ApplyRequest { sources, dry_run, default_namespace, strict, message } = request;
+    /// `planned_on`: the configuration, if the request is the dry run of a plan. See [`Change::for_plan`].
+    async fn apply_as(
+        self,
+        author: Caller,
+        request: ApplyRequest,
+        planned_on: Option<Arc<CompiledMesh>>,
+    ) -> Result<ApplyResponse, Status> {
+        let ApplyRequest { sources, dry_run, default_namespace, strict, message, planned } = request;
         let attribution = attribution(&author, message)?;
         let documents = self.read(&author, sources, default_namespace).await?;
         if !documents.errors.is_empty() {
@@ -134,7 +155,8 @@ impl MeshApi {
             return Ok(ApplyResponse { errors: wire::diagnostics(errors), ..Default::default() });
         }
         let deletions = documents.deleted.iter().map(Change::delete_document);
-        let changes = documents.parsed.into_iter().map(Change::put).chain(deletions).collect();
+        let changes = documents.parsed.into_iter().map(Change::put).chain(deletions);
+        let changes = with_preconditions(changes, &planned, planned_on.as_deref());
         let outcome = self.commit(changes, author, attribution, dry_run, strict).await?;
         self.metrics.validated(outcome.errors.is_empty());
         Ok(ApplyResponse {
@@ -145,8 +167,15 @@ impl MeshApi {
         })
     }
 
-    async fn delete_as(self, author: Caller, request: DeleteRequest) -> Result<DeleteResponse, Status> {
-        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, message } = request;
+    /// `planned_on`: as for [`Self::apply_as`].
+    async fn delete_as(
+        self,
+        author: Caller,
+        request: DeleteRequest,
+        planned_on: Option<Arc<CompiledMesh>>,
+    ) -> Result<DeleteResponse, Status> {
+        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, message, planned } =
+            request;
         let attribution = attribution(&author, message)?;
         let Documents { parsed, mut errors, .. } = self.read(&author, sources, default_namespace.clone()).await?;
         // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
@@ -164,7 +193,8 @@ impl MeshApi {
         }
         keys.sort_by_cached_key(|key| (key.id(), key.clone()));
         keys.dedup();
-        let changes = keys.into_iter().map(|key| Change::delete(key).ignore_not_found(ignore_not_found)).collect();
+        let changes = keys.into_iter().map(|key| Change::delete(key).ignore_not_found(ignore_not_found));
+        let changes = with_preconditions(changes, &planned, planned_on.as_deref());
         let outcome = self.commit(changes, author, attribution, dry_run, strict).await?;
         Ok(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),
@@ -269,6 +299,23 @@ impl MeshApi {
             move || Documents::parse_within(&compiler::sources(sources), namespace(&default_namespace), bytes_max);
         blocking(parse).await.map_err(|error| status(&error))
     }
+}
+
+/// Makes each change depend on the version of its resource that an earlier dry run has seen, if `planned` has one.
+fn with_preconditions(
+    changes: impl Iterator<Item = Change>,
+    planned: &[proto::mesh::Change],
+    planned_on: Option<&CompiledMesh>,
+) -> Vec<Change> {
+    let seen =
+        |change: &proto::mesh::Change| Some((key_of(change)?, Revision::new(change.resource.as_ref()?.mod_revision)));
+    let seen: HashMap<_, _> = planned.iter().filter_map(seen).collect();
+    let prepare = |change: Change| match (planned_on, seen.get(change.key())) {
+        (Some(compiled), _) => change.for_plan(&compiled.snapshot),
+        (None, Some(revision)) => change.if_revision(*revision),
+        (None, None) => change,
+    };
+    changes.map(prepare).collect()
 }
 
 fn attribution(author: &Caller, message: String) -> Result<Attribution, Status> {

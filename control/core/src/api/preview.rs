@@ -76,24 +76,24 @@ impl MeshApi {
         request: PlanRequest,
     ) -> Result<(ApplyResponse, Option<Preview>), Status> {
         let PlanRequest { sources, default_namespace, delete, .. } = request;
+        let before = self.compiled().await?;
         let result = {
             let sources = sources.clone();
             let default_namespace = default_namespace.clone();
             if delete {
                 let request = DeleteRequest { sources, default_namespace, dry_run: true, ..DeleteRequest::default() };
                 let DeleteResponse { revision, changes, errors, warnings } =
-                    self.clone().delete_as(author.clone(), request).await?;
+                    self.clone().delete_as(author.clone(), request, Some(Arc::clone(&before))).await?;
                 ApplyResponse { revision, changes, errors, warnings }
             } else {
                 let request = ApplyRequest { sources, default_namespace, dry_run: true, ..ApplyRequest::default() };
-                self.clone().apply_as(author.clone(), request).await?
+                self.clone().apply_as(author.clone(), request, Some(Arc::clone(&before))).await?
             }
         };
         if !result.errors.is_empty() {
             return Ok((result, None));
         }
         let documents = self.read(&author, sources, default_namespace).await?;
-        let before = self.compiled().await?;
         let preview = blocking(move || Preview::new(before, documents, delete)).await;
         let mut preview = preview.map_err(|error| status(&error))?;
         let unchanged = result.changes.iter().filter(|change| change.action() == Action::Unchanged);
@@ -113,9 +113,12 @@ impl Preview {
         let puts = documents.parsed.into_iter().map(|parsed| (parsed.resource, delete));
         let deletions = documents.deleted.into_iter().filter(|_| !delete).map(|parsed| (parsed.resource, true));
         let mut diffs = Vec::new();
-        for (resource, is_deleted) in puts.chain(deletions) {
+        for (mut resource, is_deleted) in puts.chain(deletions) {
             let key = Key::from(&resource.id);
             let stored = before.snapshot.get(&resource.id);
+            if let Some(stored) = stored {
+                resource.keep_sync_annotations(&stored.resource);
+            }
             let old = stored.map(|stored| stored.resource.redacted_document());
             let new = (!is_deleted).then(|| resource.redacted_document());
             diffs.push(resource_diff(&key, old.as_ref(), new.as_ref()));

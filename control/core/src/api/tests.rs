@@ -1,5 +1,7 @@
 //! The mesh API against an in-memory store.
 
+mod descriptions;
+mod plans;
 mod watches;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -57,19 +59,19 @@ impl Fixture {
 
     async fn apply(&self, text: &str, dry_run: bool) -> ApplyResponse {
         let request = ApplyRequest { sources: sources(text), dry_run, ..Default::default() };
-        Box::pin(self.api.clone().apply_as(admin(), request)).await.expect("a response")
+        Box::pin(self.api.clone().apply_as(admin(), request, None)).await.expect("a response")
     }
 
     async fn delete(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], ..Default::default() };
-        Box::pin(self.api.clone().delete_as(admin(), request)).await.expect("a response")
+        Box::pin(self.api.clone().delete_as(admin(), request, None)).await.expect("a response")
     }
 
     async fn delete_strictly(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], strict: true, ..Default::default() };
-        Box::pin(self.api.clone().delete_as(admin(), request)).await.expect("a response")
+        Box::pin(self.api.clone().delete_as(admin(), request, None)).await.expect("a response")
     }
 
     /// Writes a value directly to the store, as another release or a corrupt backup would, and waits until it is
@@ -196,7 +198,7 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
 
     let without_key = api(&fixture.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
-    let rejected = Box::pin(without_key.apply_as(admin(), request)).await.expect("a response");
+    let rejected = Box::pin(without_key.apply_as(admin(), request, None)).await.expect("a response");
     assert_eq!((rejected.revision, rejected.errors.len()), (0, 1));
 }
 

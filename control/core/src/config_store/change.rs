@@ -1,5 +1,6 @@
 //! A change of one resource, and whether its author may make it.
 
+use compiler::Snapshot;
 use resources::{
     Author, Diagnostic, Id, KUBERNETES_CONTROLLER, Key, Kind, Origin, Owner, ParsedResource, Record, Resource, Spec,
     UID_ANNOTATION,
@@ -25,6 +26,8 @@ pub struct Change {
     pub(super) restored_from_editor: bool,
     /// Whether the resource to delete may already be deleted.
     pub(super) ignore_not_found: bool,
+    /// Whether the change is only planned, and its author will make it in Kubernetes.
+    is_planned_for_kubernetes: bool,
 }
 
 impl Change {
@@ -61,6 +64,7 @@ impl Change {
             created: None,
             restored_from_editor: false,
             ignore_not_found: false,
+            is_planned_for_kubernetes: false,
         }
     }
 
@@ -85,6 +89,23 @@ impl Change {
     #[must_use]
     pub(crate) fn ignore_not_found(self, ignore_not_found: bool) -> Self {
         Self { ignore_not_found, ..self }
+    }
+
+    /// Prepares the change for the dry run of a plan, which must store nothing. If Kubernetes owns the resource, the
+    /// dry run treats the change as if the syncer had brought it.
+    #[must_use]
+    pub(crate) fn for_plan(mut self, before: &Snapshot) -> Self {
+        let stored = self.id().and_then(|id| before.get(&id)).map(|stored| &stored.resource);
+        let Some(synced) = stored.filter(|stored| stored.is_from_kubernetes()) else { return self };
+        if let Some(parsed) = &mut self.put {
+            parsed.resource.keep_sync_annotations(synced);
+        }
+        Self { is_planned_for_kubernetes: true, ..self }
+    }
+
+    /// The key of its resource.
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
     }
 
     /// The approximate number of bytes that it writes to the store.
@@ -124,6 +145,9 @@ impl Change {
     /// delete what cannot be decoded. Kubernetes takes over what administrators and workloads have written, and no
     /// author takes anything from it.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Diagnostic>> {
+        if self.is_planned_for_kubernetes {
+            return Ok(());
+        }
         let kind = self.key.id().map(|id| id.kind);
         let acme = || Owner::Controller(acme_certificate::CONTROLLER.to_owned());
         let owner = match (current, kind) {
@@ -197,13 +221,19 @@ impl Change {
         let actual = current.map_or(0, |record| record.version.modified.get()).to_string();
         // A document may be applied to another mesh, which lacks the resource.
         let of_document = || self.origin.expected_version().filter(|_| current.is_some());
+        // The `resourceVersion` of a Kubernetes object is that of the API server.
+        let of_document = || of_document().filter(|_| !self.is_planned_for_kubernetes);
         let Some(expected) = self.expected.map(|revision| revision.to_string()).or_else(of_document) else {
             return Ok(());
         };
         if expected == actual {
             return Ok(());
         }
-        let message = format!("{} has been modified: its resourceVersion is {actual}, not {expected}", self.key);
+        let message = match current {
+            None => format!("{} has been deleted meanwhile", self.key),
+            Some(_) if expected == "0" => format!("{} has been created meanwhile", self.key),
+            Some(_) => format!("{} has been modified: its resourceVersion is {actual}, not {expected}", self.key),
+        };
         let suggestion = "get it again and repeat the edit, or remove resourceVersion to overwrite it";
         Err(self.diagnostic("metadata.resourceVersion", message, suggestion).into())
     }

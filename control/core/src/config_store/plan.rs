@@ -323,10 +323,8 @@ impl Plan {
             batches.iter().zip(revisions).flat_map(|(batch, at)| batch.iter().map(|write| (&write.key, at.get())));
         let written: HashMap<_, _> = written.collect();
         let report = |(key, action, version): &(Key, Action, Option<Version>)| {
-            let now = written.get(key).copied().unwrap_or_default();
-            let created = version.map_or(now, |version| version.created.get());
-            let modified =
-                version.filter(|_| *action == Action::Unchanged).map_or(now, |version| version.modified.get());
+            let modified = written.get(key).copied().or(version.map(|version| version.modified.get())).unwrap_or(0);
+            let created = version.map_or(modified, |version| version.created.get());
             proto::mesh::Change { action: (*action).into(), resource: Some(resource_name(key, created, modified)) }
         };
         let changes = self.actions.iter().map(report).collect();

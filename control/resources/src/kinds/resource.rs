@@ -217,6 +217,13 @@ impl Resource {
         self.annotations.contains_key(UID_ANNOTATION)
     }
 
+    /// Copies the annotations that the syncer has added to `stored`, as it would add them to this next version.
+    pub fn keep_sync_annotations(&mut self, stored: &Self) {
+        let names = [UID_ANNOTATION, CREATED_ANNOTATION].into_iter().filter(|_| stored.is_from_kubernetes());
+        self.annotations
+            .extend(names.filter_map(|name| Some((name.to_owned(), stored.annotations.get(name)?.clone()))));
+    }
+
     /// Decodes the value that the store holds for `id`.
     pub fn from_json(id: &Id, json: &[u8]) -> Result<Self, UnreadableResource> {
         let (metadata, spec) = id.kind.read(json)?;

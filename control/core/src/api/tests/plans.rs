@@ -1,0 +1,69 @@
+//! Applying what was planned, and planning what Kubernetes owns.
+
+use proto::mesh::PlanRequest;
+use resources::{Author, KUBERNETES_CONTROLLER, UID_ANNOTATION};
+
+use super::*;
+
+fn service(port: u16) -> String {
+    format!("{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{ports: [{{port: {port}}}]}}}}")
+}
+
+impl Fixture {
+    async fn plan(&self, text: &str, delete: bool) -> (ApplyResponse, Option<Preview>) {
+        let request = PlanRequest { sources: sources(text), delete, ..Default::default() };
+        Box::pin(self.api.preview(admin(), request)).await.unwrap()
+    }
+
+    /// Returns the messages of the errors.
+    async fn apply_planned(&self, text: &str, plan: &ApplyResponse) -> Vec<String> {
+        let request = ApplyRequest { sources: sources(text), planned: plan.changes.clone(), ..Default::default() };
+        let response = Box::pin(self.api.clone().apply_as(admin(), request, None)).await.unwrap();
+        response.errors.into_iter().map(|error| error.message).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_change_after_the_plan_is_a_conflict() {
+    let fixture = Fixture::new();
+    let (creation, _) = fixture.plan(&service(1), false).await;
+    fixture.apply(&service(2), false).await;
+    assert_eq!(fixture.apply_planned(&service(1), &creation).await, ["Service default/web has been created meanwhile"]);
+
+    let (update, _) = fixture.plan(&service(1), false).await;
+    let (deletion, _) = fixture.plan(&service(1), true).await;
+    fixture.apply(&service(3), false).await;
+    assert!(fixture.apply_planned(&service(1), &update).await[0].contains("has been modified"));
+    let request = DeleteRequest { sources: sources(&service(1)), planned: deletion.changes, ..Default::default() };
+    let refused = fixture.api.delete(by(ADMIN, request)).await.unwrap_err();
+    assert!(refused.message().contains("has been modified"), "{refused}");
+
+    let (update, _) = fixture.plan(&service(1), false).await;
+    fixture.delete("service", "web").await;
+    assert_eq!(fixture.apply_planned(&service(1), &update).await, ["Service default/web has been deleted meanwhile"]);
+
+    for port in [4, 5] {
+        let (plan, _) = fixture.plan(&service(port), false).await;
+        assert_eq!(fixture.apply_planned(&service(port), &plan).await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn what_kubernetes_owns_can_be_planned_but_not_applied() {
+    let fixture = Fixture::new();
+    let mut synced = compiler::testing::read(&service(80)).remove(0).resource;
+    synced.annotations.insert(UID_ANNOTATION.to_owned(), "u".to_owned());
+    let syncer = Author::Controller(KUBERNETES_CONTROLLER.to_owned());
+    fixture.api.config_store.commit(vec![Change::put(synced)], syncer, Mode::PerObject).await.unwrap();
+    let yaml = fixture.describe("service", "web").await.unwrap().yaml;
+    assert!(!yaml.contains(UID_ANNOTATION) && !yaml.contains("resourceVersion"), "{yaml}");
+
+    let edited = yaml.replace("80", "81");
+    let (plan, preview) = fixture.plan(&edited, false).await;
+    assert_eq!(plan.errors, []);
+    let diff = preview.unwrap().diffs.remove(0);
+    assert!(diff.fields.iter().all(|change| change.field.starts_with("spec.ports")), "{diff:?}");
+    assert_eq!(actions(&fixture.plan(&yaml, true).await.0.changes), [Action::Deleted]);
+    assert!(fixture.apply_planned(&edited, &plan).await[0].contains("belongs to the owner controller/kubernetes"));
+    assert_ne!(fixture.apply(&edited, true).await.errors, [], "a dry run of apply fails as apply does");
+}
