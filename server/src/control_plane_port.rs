@@ -71,9 +71,9 @@ pub(super) struct ControlPlanePort {
     client: Client,
     /// Encrypts secrets with a key that every member has.
     cipher: Cipher,
-    /// The service that lets members join.
-    membership: Routes,
-    /// Set when the port opens, for that service.
+    /// The services of the store on this port: the one that lets members join, and the key browser.
+    store_routes: Routes,
+    /// Set when the port opens, for the service that lets members join.
     directory: Arc<OnceLock<Directory>>,
     supervisor: Supervisor,
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
@@ -135,7 +135,7 @@ impl ControlPlanePort {
                 .transpose()?,
             client,
             cipher: cipher(signer),
-            membership: Routes::new(membership),
+            store_routes: Routes::new(membership).add_service(member.key_browser()),
             directory,
             supervisor: member.supervisor().clone(),
             budgets: Budgets::start(settings.limits.callers, &tasks),
@@ -200,7 +200,7 @@ impl ControlPlanePort {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         let audit_log = self.audit_log();
-        let Self { identity, local_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
+        let Self { identity, local_server, listener, client, cipher, store_routes, supervisor, tasks, .. } = self;
         let Self { key_store, client_urls, metrics, authz_cache, observed, data_dir, limits, budgets, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
@@ -285,7 +285,7 @@ impl ControlPlanePort {
             description: control.description.clone(),
             clients,
             member: local_server.server.name,
-            trust_domain: credentials.trust_domain(),
+            credentials: credentials.clone(),
             access: self.dashboard_access,
             queries_max: limits.observe.dashboard_queries_max,
         });
@@ -330,7 +330,7 @@ impl ControlPlanePort {
             client_urls,
         };
         // `control::authorize` decides which clients may call which method.
-        let routes = with_control_plane(membership, &control, &identity.issuer, pods, &lagging_proxies)
+        let routes = with_control_plane(store_routes, &control, &identity.issuer, pods, &lagging_proxies)
             .add_service(federation.handshake())
             .add_service(federation.admin_service())
             .add_service(rate_limits.server())
@@ -339,6 +339,8 @@ impl ControlPlanePort {
             .add_service(observer.explain_server(control.mesh_api(), control.apply_bytes_max()))
             .add_service(observer.access_logs())
             .add_service(observer.spans());
+        let grpc = GrpcService::uncounted(routes).with_audit_log(Some(audit_log));
+        dashboard.open_api(grpc.clone());
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "control plane port is open");
         observer.start(&tasks);
@@ -378,7 +380,7 @@ impl ControlPlanePort {
         tasks.spawn("server-certificate", identity.renew(credentials));
         let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
         let services = Services {
-            grpc: Some(GrpcService::uncounted(routes).with_audit_log(Some(audit_log))),
+            grpc: Some(grpc),
             http: None,
             federated: Some(GrpcService::uncounted(federation.routes_for_peers())),
             store: Some(Arc::new(Services { has_mesh_certificate: true, ca_log: Some(ca_log.clone()), ..store })),

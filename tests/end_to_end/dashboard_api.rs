@@ -8,7 +8,12 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use serde_json::{Value, json};
 
-use crate::envoy::get;
+use crate::{
+    envoy::get,
+    security::roles::{run_as, with_users},
+};
+
+const ROLLBACK: &str = "/v1/api/meshstore.mesh.v1.Mesh/Rollback";
 
 /// A response: status, cookie and body.
 struct HttpResponse {
@@ -92,17 +97,15 @@ async fn only_a_browser_session_of_a_writer_rolls_back_or_silences() {
     let browser = ("cookie", signed_in.cookie.split(';').next().unwrap());
     let change = send(at, Method::GET, "/v1/mesh/changes", &[browser], "").await.json()["changes"][0].clone();
     assert_eq!(change["author"], "admin", "{change}");
-    let diffs = send(at, Method::GET, &format!("/v1/mesh/changes/{}", change["revision"]), &[browser], "").await.json();
-    assert_eq!(diffs[0]["change"], "Service default/details created", "{diffs}");
 
     let body = json!({"to": change["revision"].as_i64().unwrap() - 1}).to_string();
-    let roll_back = async |headers: &[(&str, &str)]| send(at, Method::POST, "/v1/mesh/rollback", headers, &body).await;
+    let roll_back = async |headers: &[(&str, &str)]| send(at, Method::POST, ROLLBACK, headers, &body).await;
     let script = format!("Bearer {}", mesh.command("dashboard", &["--token"]).await.unwrap().trim());
     assert_eq!(roll_back(&[is_json]).await.status, 401);
     assert_eq!(roll_back(&[is_json, csrf_token, ("authorization", &script)]).await.status, 403, "another session");
     assert_eq!(roll_back(&[is_json, browser]).await.status, 403, "other ports of the host get the cookie too");
     mesh.mesh(&["get", "service", "details"]).await.unwrap();
-    assert_eq!(roll_back(&[is_json, browser, csrf_token]).await.json()["errors"], json!([]));
+    assert_eq!(roll_back(&[is_json, browser, csrf_token]).await.status, 200);
     mesh.mesh(&["get", "service", "details"]).await.unwrap_err();
 
     let body = json!({"matchers": {"member": "b"}, "seconds": 60}).to_string();
@@ -114,6 +117,64 @@ async fn only_a_browser_session_of_a_writer_rolls_back_or_silences() {
     for status in [204, 404] {
         assert_eq!(send(at, Method::DELETE, &path, &[is_json, browser, csrf_token], "").await.status, status);
     }
+}
+
+/// The cookie and the CSRF token of a browser in which the user with the credentials in `dir` has signed in.
+async fn sign_in_as(mesh: &Mesh, dir: &str) -> [String; 2] {
+    let link = run_as(mesh, dir, &["dashboard", "--no-open"]).await.unwrap();
+    let body = json!({ "token": link.trim().split_once("#token=").unwrap().1 }).to_string();
+    let is_json = ("content-type", "application/json");
+    let signed_in = send(mesh.client_address(), Method::POST, "/v1/session", &[is_json], &body).await;
+    [signed_in.cookie.split(';').next().unwrap().to_owned(), signed_in.csrf_token]
+}
+
+/// The callers are a `v`iewer, an `e`ditor of `shop` and an `a`dministrator, each in a browser. `c` has only the
+/// administrator's cookie, as another port of the host gets it. `n` is the anonymous user of an open dashboard.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_session_calls_only_the_methods_of_its_role() {
+    let mesh = with_users(&["--open-dashboard"]).await;
+    let service = |namespace: &str| {
+        let text = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: a, namespace: {namespace}}}, spec: {{ports: [{{port: 80}}]}}}}"
+        );
+        json!({"sources": [{"text": text}]}).to_string()
+    };
+    let revocation = json!({"identity": "default/nothing"}).to_string();
+    let calls = [
+        (Method::GET, "mesh.v1.Mesh/ListStatuses", String::new(), "ncvea"),
+        (Method::GET, "mesh.v1.Mesh/History", String::new(), "ncvea"),
+        (Method::GET, "federation.v1.Federation/ListPeers", String::new(), "ncvea"),
+        (Method::POST, "mesh.v1.Explain/Plan", service("shop"), "ea"),
+        (Method::POST, "mesh.v1.Mesh/Apply", service("shop"), "ea"),
+        (Method::POST, "mesh.v1.Explain/Plan", service("bank"), "a"),
+        (Method::POST, "mesh.v1.Mesh/Apply", service("bank"), "a"),
+        (Method::POST, "mesh.v1.Mesh/Delete", service("bank"), "a"),
+        (Method::GET, "mesh.v1.KeyBrowser/ListKeys", String::new(), "a"),
+        (Method::GET, "ca.v1.CertificateAuthority/ListIssued", String::new(), "a"),
+        (Method::POST, "ca.v1.CertificateAuthority/PlanRevocation", revocation, "a"),
+        (Method::GET, "mesh.v1.Mesh/Apply", service("shop"), ""),
+        (Method::POST, "ca.v1.CertificateAuthority/CreateCaCsr", String::new(), ""),
+    ];
+    let administrator = sign_in_as(&mesh, "credentials").await;
+    let sessions = [
+        ('n', [String::new(), String::new()]),
+        ('c', [administrator[0].clone(), String::new()]),
+        ('v', sign_in_as(&mesh, "credentials-vera").await),
+        ('e', sign_in_as(&mesh, "credentials-ed").await),
+        ('a', administrator),
+    ];
+    for (method, name, body, allowed) in calls {
+        for (caller, [cookie, csrf_token]) in &sessions {
+            let headers = [("cookie", &**cookie), ("x-csrf-token", csrf_token), ("content-type", "application/json")];
+            let path = format!("/v1/api/meshstore.{name}");
+            let response = send(mesh.client_address(), method.clone(), &path, &headers, &body).await;
+            assert_eq!(response.status == 200, allowed.contains(*caller), "{caller} {name}: {}", response.body);
+            // Only an administrator's browser reads the audit events.
+            let has_events = response.body.contains("created a credential");
+            assert_eq!(has_events, name.ends_with("History") && *caller == 'a', "{caller} {name}");
+        }
+    }
+    assert!(mesh.mesh(&["history"]).await.unwrap().contains("editor-ed"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

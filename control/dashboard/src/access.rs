@@ -85,7 +85,10 @@ pub(crate) async fn require_session(
 ) -> HandlerResult {
     let is_open = state.access.open_on_loopback && is_from_loopback(&request);
     let (head, body) = request.into_parts();
-    let signed_in = if is_open { SignedIn::default() } else { state.signed_in(&head).await? };
+    let signed_in = match state.signed_in(&head).await {
+        Err(_) if is_open => SignedIn::default(),
+        signed_in => signed_in?,
+    };
     let mut request = Request::from_parts(head, body);
     request.extensions_mut().insert(signed_in);
     if !request.method().is_safe() && !is_csrf_safe(request.headers()) {
@@ -176,6 +179,7 @@ pub(crate) async fn describe_session(
         member,
         release,
         namespaces,
+        is_administrator: signed_in.may_write && signed_in.user.as_ref().is_some_and(|user| user.is_administrator()),
         user: signed_in.user.map(|user| user.name()),
         may_write: signed_in.may_write,
     })

@@ -1,30 +1,27 @@
-//! The history of the configuration, the diff of a change, rollbacks, and rollouts.
+//! The history of the configuration, with the proxies that run each change, and rollouts.
 //!
 //! - All sessions with the same namespaces read the history as a viewer does, so they share cached responses. Audit
 //!   events are left out.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use axum::{
-    Extension, Json,
-    extract::{Path, State, rejection::JsonRejection},
-};
+use axum::{Extension, extract::State};
 use control::{Caller, Namespaces};
 use observe::{
     Propagation, UnsyncedProxy,
     counts::{error_percent, mean_latency, quantile, requests},
     parse_state,
 };
-use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
+use proto::mesh::{self, HistoryEntry, HistoryRequest, ProxiesResponse};
 use serde::Deserialize;
 
 use crate::{
     DashboardState,
     access::SignedIn,
-    error::{ApiError, HandlerResult},
+    error::HandlerResult,
     json::ApiQuery,
     parameters::Parameters,
-    responses::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
+    responses::{ConfigChange, ConfigChanges, Rollout, RolloutVersion},
 };
 
 /// The changes in one response.
@@ -52,18 +49,6 @@ pub(crate) async fn list(
         Ok(ConfigChanges { changes, more: history.more })
     };
     state.bodies.respond(&api_query, list).await
-}
-
-pub(crate) async fn diff(
-    State(state): State<Arc<DashboardState>>,
-    Path(revision): Path<i64>,
-    Extension(signed_in): Extension<SignedIn>,
-    api_query: ApiQuery,
-) -> HandlerResult {
-    let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
-    let compare =
-        async { Ok(diffs(state.clients.mesh_api.diff_for(&reader(&state, signed_in), request).await?.diffs)) };
-    state.bodies.respond(&api_query, compare).await
 }
 
 pub(crate) async fn rollouts(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
@@ -97,40 +82,6 @@ impl From<mesh::RolloutStatus> for Rollout {
     }
 }
 
-/// The fields of `RollbackRequest`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct RollbackBody {
-    to: i64,
-    namespace: String,
-    unchanged_since: i64,
-    dry_run: bool,
-    message: String,
-}
-
-pub(crate) async fn roll_back(
-    State(state): State<Arc<DashboardState>>,
-    Extension(signed_in): Extension<SignedIn>,
-    body: Result<Json<RollbackBody>, JsonRejection>,
-) -> Result<Json<RollbackResult>, ApiError> {
-    let Json(RollbackBody { to, namespace, unchanged_since, dry_run, message }) = body?;
-    let user = signed_in.writer()?;
-    let filter = Some(ResourceName { namespace, ..ResourceName::default() });
-    let request = RollbackRequest { to, filter, unchanged_since, dry_run, message, strict: false };
-    let response = Box::pin(state.clients.mesh_api.roll_back_as(&user, request)).await?;
-    let result = response.result.unwrap_or_default();
-    let messages = |diagnostics: Vec<mesh::Diagnostic>| {
-        diagnostics.iter().map(|one| format!("{}: {}", one.resource, one.message)).collect()
-    };
-    Ok(Json(RollbackResult {
-        revision: result.revision,
-        read_revision: response.read_revision,
-        diffs: diffs(response.diffs),
-        errors: messages(result.errors),
-        warnings: messages(result.warnings),
-    }))
-}
-
 fn reader(state: &DashboardState, signed_in: SignedIn) -> Caller {
     signed_in.user.filter(|user| *user.namespaces() != Namespaces::All).unwrap_or_else(|| state.observer.viewer())
 }
@@ -155,13 +106,4 @@ fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {
         rejecting: propagation.rejecting.len(),
         unsynced: unsynced.map(|UnsyncedProxy { name, reason }| format!("{name}: {reason}")).collect(),
     }
-}
-
-fn diffs(diffs: Vec<mesh::ResourceDiff>) -> Vec<ResourceDiff> {
-    let field = |mesh::FieldChange { field, before, after }| FieldChange { field, before, after };
-    let diff = |mesh::ResourceDiff { change, fields }| ResourceDiff {
-        change: change.unwrap_or_default().to_string(),
-        fields: fields.into_iter().map(field).collect(),
-    };
-    diffs.into_iter().map(diff).collect()
 }

@@ -5,7 +5,10 @@ use std::{
     io::{self, Write},
 };
 
-use axum::{extract::FromRequestParts, response::IntoResponse};
+use axum::{
+    extract::FromRequestParts,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
 use control::Namespaces;
 use flate2::{Compression, write::GzEncoder};
@@ -31,7 +34,7 @@ pub(crate) struct CachedBody {
 }
 
 impl CachedBody {
-    fn json(content: &impl Serialize) -> io::Result<Self> {
+    pub(crate) fn json(content: &impl Serialize) -> io::Result<Self> {
         Self::new(HeaderValue::from_static("application/json"), serde_json::to_vec(content)?)
     }
 
@@ -49,6 +52,17 @@ impl CachedBody {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&plain)?;
         Ok(Self { content_type, plain: plain.into(), gzip: gzip.finish()?.into() })
+    }
+
+    /// The response, in an encoding that the client accepts.
+    pub(crate) fn into_response(self, api_query: &ApiQuery) -> Response {
+        let Self { content_type, plain, gzip } = self;
+        let headers =
+            [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+        if api_query.accepts_gzip {
+            return (headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response();
+        }
+        (headers, plain).into_response()
     }
 }
 
@@ -107,14 +121,7 @@ impl BodyCache {
         compute: BoxFuture<'_, Result<CachedBody, ApiError>>,
     ) -> HandlerResult {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
-        let body = cache.get(api_query.key.clone(), compute).await;
-        let CachedBody { content_type, plain, gzip } = body??;
-        let headers =
-            [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
-        if api_query.accepts_gzip {
-            return Ok((headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response());
-        }
-        Ok((headers, plain).into_response())
+        Ok(cache.get(api_query.key.clone(), compute).await??.into_response(api_query))
     }
 }
 

@@ -1,14 +1,17 @@
 //! The dashboard of a member: its pages, and the JSON API that they call.
 //!
 //! Owns: the paths below `/dashboard/` and `/v1/`, and the cached responses.
-//! In:   HTTP requests; the queries of `observe` and `rollouts`, the sessions of `login`, and the mesh API.
+//! In:   HTTP requests; the queries of `observe` and `rollouts`, the sessions of `login`, and the gRPC API.
 //! Out:  the files that `make build` has bundled from `app/`, and JSON as `responses` describes it.
 //!
-//! - A response covers all that its user sees, and is cached for a second, however many browsers request it.
+//! - A response about traffic covers all that its user sees, and is cached for a second, however many browsers request
+//!   it.
+//! - The pages for the configuration, the CA and the store call the gRPC API as their user: see `api`.
 //! - Everything but the files, the login, and the metrics on loopback, needs a session: see `router` and `access`.
 
 mod access;
 mod alerts;
+mod api;
 mod changes;
 mod error;
 mod graph;
@@ -17,6 +20,7 @@ mod json;
 mod pages;
 mod parameters;
 mod prometheus;
+mod proofs;
 mod responses;
 mod router;
 mod search;
@@ -30,13 +34,13 @@ mod tap;
 mod telemetry;
 mod usage;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use compiler::MeshDescription;
 use login::Logins;
 use observe::{Observer, StoreClients};
 use rollouts::Rollouts;
-use types::TrustDomain;
+use tls::Credentials;
 
 use json::BodyCache;
 pub use responses::{Alerts, Backend, Objective, Rollout, TraceSpan};
@@ -52,12 +56,12 @@ pub struct Config {
     pub logins: Logins,
     /// The description of the configured services.
     pub description: MeshDescription,
-    /// The store and the mesh API, for the usage of APIs, the history of the configuration, and rollbacks.
+    /// The store and the mesh API, for the usage of APIs and the history of the configuration.
     pub clients: StoreClients,
     /// The name of this member.
     pub member: String,
-    /// The trust domain of the mesh.
-    pub trust_domain: TrustDomain,
+    /// The member's credentials, for the trust domain and the roots of the mesh.
+    pub credentials: Credentials,
     /// The exceptions from signing in.
     pub access: Access,
     /// Distinct queries of signed-in users per second. More are rejected.
@@ -81,15 +85,28 @@ struct DashboardState {
     description: MeshDescription,
     clients: StoreClients,
     member: String,
-    trust_domain: TrustDomain,
+    credentials: Credentials,
     access: Access,
     bodies: BodyCache,
+    /// Set when the control plane port opens.
+    api: OnceLock<api::ApiService>,
 }
 
 impl DashboardState {
     fn new(config: Config) -> Self {
-        let Config { observer, rollouts, logins, description, clients, member, trust_domain, access, .. } = config;
+        let Config { observer, rollouts, logins, description, clients, member, credentials, access, .. } = config;
         let bodies = BodyCache::new(config.queries_max);
-        Self { observer, rollouts, logins, description, clients, member, trust_domain, access, bodies }
+        Self {
+            observer,
+            rollouts,
+            logins,
+            description,
+            clients,
+            member,
+            credentials,
+            access,
+            bodies,
+            api: OnceLock::new(),
+        }
     }
 }

@@ -596,9 +596,11 @@ pub(crate) struct Session {
     pub(crate) user: Option<String>,
     /// The namespaces that all responses are limited to; null for the whole mesh.
     pub(crate) namespaces: Option<Vec<String>>,
-    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the
-    /// response to `POST`.
+    /// Whether the request may make changes: its user is at least an editor, and it has the header `x-csrf-token` of
+    /// the response to `POST`.
     pub(crate) may_write: bool,
+    /// Whether it also has an administrator's rights.
+    pub(crate) is_administrator: bool,
 }
 
 /// `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
@@ -611,8 +613,7 @@ pub(crate) struct ConfigChanges {
     pub(crate) more: bool,
 }
 
-/// One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its
-/// resources.
+/// One revision of the configuration.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -634,26 +635,6 @@ pub(crate) struct ConfigChange {
     pub(crate) rejecting: usize,
     /// The first few that lag or reject it, each with the reason.
     pub(crate) unsynced: Vec<String>,
-}
-
-/// How one resource has changed. Confidential values are redacted.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ResourceDiff {
-    /// Such as `VirtualService shop/reviews configured`.
-    pub(crate) change: String,
-    pub(crate) fields: Vec<FieldChange>,
-}
-
-/// A field with its old and its new value as JSON. An absent value is empty.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct FieldChange {
-    pub(crate) field: String,
-    pub(crate) before: String,
-    pub(crate) after: String,
 }
 
 /// `GET /v1/mesh/rollouts` returns a list of them.
@@ -694,20 +675,21 @@ pub(crate) struct RolloutVersion {
     pub(crate) p95_ms: Option<f64>,
 }
 
-/// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number,
-/// "message"?: string }`.
+/// `GET /v1/identity/proofs/SERIAL`, for administrators: the proof that the CA log has the entry of a certificate.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RollbackResult {
-    /// The new revision; 0 if nothing was stored.
-    pub(crate) revision: i64,
-    /// The `unchangedSince` that confirms a dry run.
-    pub(crate) read_revision: i64,
-    pub(crate) diffs: Vec<ResourceDiff>,
-    /// If there are any, nothing was stored.
-    pub(crate) errors: Vec<String>,
-    pub(crate) warnings: Vec<String>,
+pub(crate) struct InclusionProof {
+    pub(crate) leaf_index: u64,
+    pub(crate) tree_size: u64,
+    /// When the CA has signed the tree head.
+    pub(crate) signed_at: u64,
+    /// SHA-256, hexadecimal.
+    pub(crate) root_hash: String,
+    /// The hashes from the entry up to the root.
+    pub(crate) audit_path: Vec<String>,
+    /// Why the proof is invalid; null if the member has verified it.
+    pub(crate) error: Option<String>,
 }
 
 #[cfg(test)]
@@ -777,9 +759,7 @@ mod tests {
             declaration::<Session>(),
             declaration::<ConfigChanges>(),
             declaration::<ConfigChange>(),
-            declaration::<ResourceDiff>(),
-            declaration::<FieldChange>(),
-            declaration::<RollbackResult>(),
+            declaration::<InclusionProof>(),
             declaration::<Rollout>(),
             declaration::<RolloutVersion>(),
             declaration::<PeerDescription>(),

@@ -1,20 +1,23 @@
 //! The routes of the dashboard, and the authentication that each of them needs.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use axum::{
     Router, middleware,
     routing::{delete, get, post},
 };
+use bytes::Bytes;
 use http::{Request, Response};
 use login::CALLBACK_PATH;
-use tonic::body::Body;
-use tower::ServiceExt;
+use tonic::{Status, body::Body};
+use tower::{Service, ServiceExt};
 
 use crate::{
     Config, DashboardState,
     access::{self, ALERT_METRICS, SLO_METRICS},
-    alerts, changes, error, graph, hosts, pages, prometheus, search, series, service_page, single_sign_on, status, tap,
+    alerts,
+    api::{self, ApiService},
+    changes, error, graph, hosts, pages, prometheus, proofs, search, series, service_page, single_sign_on, status, tap,
     usage,
 };
 
@@ -24,14 +27,20 @@ pub fn is_dashboard_path(path: &str) -> bool {
 }
 
 /// Serves the dashboard and its API. Clones share everything.
-#[derive(Clone, Debug)]
-pub struct Dashboard(Router);
+#[derive(Clone, derive_more::Debug)]
+pub struct Dashboard {
+    router: Router,
+    #[debug(skip)]
+    state: Arc<DashboardState>,
+}
 
 impl Dashboard {
     /// The dashboard of one member. All its ports serve clones, so that they share the cached responses.
     pub fn new(config: Config) -> Self {
         let state = Arc::new(DashboardState::new(config));
         let signed_in = Router::new()
+            .route("/v1/api/{service}/{method}", get(api::transcode).post(api::transcode))
+            .route("/v1/identity/proofs/{serial}", get(proofs::inclusion))
             .route("/v1/mesh/graph", get(graph::graph))
             .route("/v1/mesh/series", get(series::mesh_series))
             .route("/v1/mesh/services", get(service_page::services))
@@ -44,8 +53,6 @@ impl Dashboard {
             .route("/v1/mesh/search", get(search::search))
             .route("/v1/mesh/api-usage", get(usage::usage))
             .route("/v1/mesh/changes", get(changes::list))
-            .route("/v1/mesh/changes/{revision}", get(changes::diff))
-            .route("/v1/mesh/rollback", post(changes::roll_back))
             .route("/v1/mesh/rollouts", get(changes::rollouts))
             .route("/v1/mesh/tap", get(tap::tap))
             .route("/v1/mesh/requests", get(tap::recorded))
@@ -74,13 +81,26 @@ impl Dashboard {
             .merge(for_prometheus)
             .fallback(error::not_found)
             .method_not_allowed_fallback(error::method_not_allowed);
-        Self(all.with_state(state))
+        Self { router: all.with_state(Arc::clone(&state)), state }
+    }
+
+    /// From now on, the pages can call these gRPC services of the control plane port.
+    pub fn open_api<S, B>(&self, services: S)
+    where
+        S: Service<Request<Body>, Response = Response<B>, Error = Infallible, Future: Send>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+        B: http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
+    {
+        self.state.api.get_or_init(|| ApiService::new(services.map_response(|response| response.map(Body::new))));
     }
 
     /// Serves one request. `secure`: the connection uses TLS.
     pub async fn handle(&self, mut request: Request<Body>, secure: bool) -> Response<Body> {
         request.extensions_mut().insert(access::OverTls(secure));
-        let Ok(response) = self.0.clone().oneshot(request).await;
+        let Ok(response) = self.router.clone().oneshot(request).await;
         response.map(Body::new)
     }
 }

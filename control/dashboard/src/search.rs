@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use compiler::FoundResource;
 use observe::{
     ProxyNode,
     diagnosis::{MeshView, NamespacedName, NodeKey},
 };
+use resources::Id;
 use serde::Deserialize;
 
 use crate::{
@@ -44,7 +44,7 @@ pub(crate) async fn search(
 }
 
 /// `text`: in lower case. `resources`: those that match it.
-fn results(view: &MeshView, text: &str, resources: Vec<FoundResource>) -> SearchResults {
+fn results(view: &MeshView, text: &str, resources: Vec<Id>) -> SearchResults {
     let results = services(view, text).chain(workloads(view, text)).chain(resources.into_iter().map(resource));
     SearchResults { results: results.collect() }
 }
@@ -84,13 +84,14 @@ fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Sear
     })
 }
 
-fn resource(found: FoundResource) -> SearchResult {
+fn resource(id: Id) -> SearchResult {
+    let namespace = if id.namespace.is_empty() { "-" } else { &id.namespace };
     SearchResult {
         kind: SearchResultKind::Resource,
-        detail: found.kind,
-        link: found.service.as_ref().map_or_else(|| "#/mesh".to_owned(), link),
-        namespace: found.namespace,
-        name: found.name,
+        detail: id.kind.name().to_owned(),
+        link: format!("#/resource/{}/{}/{namespace}/{}", id.kind.key_group(), id.kind.name(), id.name),
+        namespace: id.namespace,
+        name: id.name,
     }
 }
 

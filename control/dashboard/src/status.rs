@@ -38,7 +38,7 @@ async fn mesh_status(state: &DashboardState, visible: &Namespaces) -> Result<Mes
     });
     Ok(MeshStatus {
         revision: all.revisions.last().copied().unwrap_or_default(),
-        trust_domain: state.trust_domain.to_string(),
+        trust_domain: state.credentials.trust_domain().to_string(),
         members: members.collect(),
         peers: peers.filter(|_| *visible == Namespaces::All).unwrap_or_default().into_iter().map(Into::into).collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),

@@ -32,7 +32,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     (
         "meshstore.ca.v1.CertificateAuthority",
         "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateCa \
-         ListCas Prove CreateCaCsr PlugInCa",
+         PlanRevocation ListCas Prove CreateCaCsr PlugInCa",
         "a",
     ),
     ("meshstore.ca.v1.JwtSvids", "CreateJwtSvid GetBundle", "wa"),
@@ -53,8 +53,9 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Explain", "Explain SuggestPolicies", "vea"),
     ("meshstore.mesh.v1.Explain", "Plan", "ea"),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
+    ("meshstore.mesh.v1.KeyBrowser", "ListKeys DescribeKey ListGrants", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
-    ("meshstore.mesh.v1.Mesh", "Get Watch History Diff", "vea"),
+    ("meshstore.mesh.v1.Mesh", "Get ListStatuses Describe Watch History Diff", "vea"),
     ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment CreateSilence DeleteSilence", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests SyncLogouts", "wa"),
     (
@@ -75,6 +76,9 @@ const PATHS: &[(&str, &str)] = &[
     ("/dashboard", "lrvea"),
     ("/dashboard/", "lrvea"),
     ("/dashboard/{*path}", "lrvea"),
+    // `dashboard_api.rs` checks which sessions may call which method. These sessions have no CSRF token.
+    ("/v1/api/{service}/{method}", "vea"),
+    ("/v1/identity/proofs/{serial}", ""),
     ("/v1/login", "lrvea"),
     ("/v1/login/certificate", "lrvea"),
     ("/v1/login/confirm", "lrvea"),
@@ -82,11 +86,9 @@ const PATHS: &[(&str, &str)] = &[
     ("/v1/mesh/alerts", "vea"),
     ("/v1/mesh/api-usage", "vea"),
     ("/v1/mesh/changes", "vea"),
-    ("/v1/mesh/changes/{revision}", "vea"),
     ("/v1/mesh/graph", "vea"),
     ("/v1/mesh/hosts", "vea"),
-    // The next three take no GET. `dashboard_api.rs` checks which sessions may change something.
-    ("/v1/mesh/rollback", "lrvea"),
+    // The next two take no GET. `dashboard_api.rs` checks which sessions may change something.
     ("/v1/mesh/silences", "lrvea"),
     ("/v1/mesh/silences/{id}", "lrvea"),
     ("/v1/mesh/requests", "va"),
@@ -114,7 +116,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    let public = ["ca", "explain", "federation", "mesh"].map(str::to_owned);
+    let public = ["ca", "explain", "federation", "key_browser", "mesh"].map(str::to_owned);
     let internal = ["authz", "member", "observe", "peering", "proofs", "ratelimit", "workloads"];
     for file in public.into_iter().chain(internal.map(|name| format!("internal/{name}"))) {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
@@ -140,7 +142,7 @@ fn every_method_and_path_has_a_row() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_reaches_only_its_methods() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     let user = |dir: &str| {
         let [chain, key] = ["crt", "key"].map(|kind| fs::read(mesh.path(&format!("{dir}/admin.{kind}"))).unwrap());
         with_svid(&mesh, Some(Svid::from_pem(&chain, &key).unwrap()))
@@ -171,7 +173,7 @@ async fn each_caller_reaches_only_its_methods() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_reaches_only_its_dashboard_paths() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     // Without a route, the host has no source address other than loopback.
     let remote = net::source_address("192.0.2.1:9".parse().unwrap()).ok().filter(|source_ip| !source_ip.is_loopback());
     let mut callers = vec![('l', None, String::new())];
@@ -189,7 +191,7 @@ async fn each_caller_reaches_only_its_dashboard_paths() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
-    let mut mesh = with_users().await;
+    let mut mesh = with_users(&[]).await;
     let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
     let signed_out = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
     assert_eq!(request(&mesh, None, "DELETE", "/v1/session", &signed_out).await.0, 204);
@@ -207,7 +209,7 @@ async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_revoked_with_the_ca_of_its_credential() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
     let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap", &token).await;
     assert_eq!(status, 200);
@@ -218,7 +220,7 @@ async fn a_session_is_revoked_with_the_ca_of_its_credential() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
     fs::write(mesh.path("policy.yaml"), policy).unwrap();
     let apply =
@@ -250,7 +252,7 @@ async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_editor_rolls_back_only_its_namespaces_and_sees_no_audit_event() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     let before = crate::history::latest(&mesh).await;
     for namespace in ["shop", "bank"] {
         let policy = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, spec: {}";
@@ -304,7 +306,7 @@ async fn the_jwks_that_an_editor_names_count_as_its_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_editor_inherits_no_grant_silently() {
-    let mesh = with_users().await;
+    let mesh = with_users(&[]).await;
     mesh.command("identity", &["revoke", "meshstore-system/editor-ed", "--reason", "left"]).await.unwrap();
     let create = ["credential", "create", "ed", "--role=editor", "--namespaces=sandbox", "--credentials-dir=second"];
     let refused = mesh.command("cluster", &create).await.unwrap_err();
@@ -313,9 +315,9 @@ async fn a_new_editor_inherits_no_grant_silently() {
     mesh.command("cluster", &create).await.unwrap();
 }
 
-/// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.
-async fn with_users() -> Mesh {
-    let mesh = Mesh::start(&[]).await;
+/// A mesh with the viewer `vera`, and `ed`, the editor of `shop`. `flags`: those of its server.
+pub(crate) async fn with_users(flags: &[&str]) -> Mesh {
+    let mesh = Mesh::start_with(&[], flags).await;
     mesh.command("cluster", &["credential", "create", "vera", "--role", "viewer"]).await.unwrap();
     mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
     mesh

@@ -151,6 +151,9 @@ async function logsInToTheDashboard() {
     match(response, /^200 .*wiki/);
     doesNotMatch(response, FOREIGN);
   }
+  const statuses = await call(page, "/v1/api/meshstore.mesh.v1.Mesh/ListStatuses");
+  match(statuses, /^200 .*"HTTPRoute"/);
+  doesNotMatch(statuses, FOREIGN);
   for (const path of ["mesh/services/treasury/vault", "mesh/requests?service=treasury/vault", "mesh/tap", "prometheus/metrics"]) {
     match(await call(page, `/v1/${path}`), /^403/);
   }
@@ -163,7 +166,7 @@ async function rollsBackOnlyItsOwn(page) {
   await apply("20s", "30s");
   const to = Number((await meshstore("mesh history")).stdout.match(/^ *\d+/m)[0]) - 1;
   const headers = { "content-type": "application/json", "x-csrf-token": await page.evaluate("localStorage['x-csrf-token']") };
-  const rollBack = (namespace) => call(page, "/v1/mesh/rollback", { method: "POST", headers, body: JSON.stringify({ to, namespace }) });
+  const rollBack = (namespace) => call(page, "/v1/api/meshstore.mesh.v1.Mesh/Rollback", { method: "POST", headers, body: JSON.stringify({ to, filter: { namespace } }) });
   match(await rollBack("treasury"), /^403/);
   match(await rollBack(""), /^200 .*"errors":\[\]/);
   match((await meshstore("mesh get httproute -n cart -o yaml")).stdout, /20s/);
