@@ -14,6 +14,7 @@ export const options = {
     { in: "app/main.tsx", out: "app" },
     { in: "app/style/app.css", out: "app" },
     { in: "app/map/layout_worker.ts", out: "layout" },
+    { in: "app/configuration/editor.ts", out: "editor" },
     { in: "app/index.html", out: "index" },
     { in: "app/icon.svg", out: "icon" },
   ],
@@ -34,6 +35,7 @@ if (process.argv[1] === new URL(import.meta.url).pathname) {
   await build(options);
   checkSize("the first paint", ["index.html", "icon.svg", "app.js", "app.css"], 100_000);
   checkSize("the layout of the service graph", ["layout.js"], 25_000);
+  checkSize("the editor", ["editor.js"], 150_000);
 }
 
 /** The budgets of README.md. */

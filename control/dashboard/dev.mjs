@@ -14,6 +14,7 @@ import { parseArgs } from "node:util";
 import { context } from "esbuild";
 import { options } from "./bundle.mjs";
 import { respond } from "./sample/api.mjs";
+import { respondToGrpc } from "./sample/changes.mjs";
 import { boutique, shop } from "./sample/mesh.mjs";
 import { createSilence, expireSilence } from "./sample/problems.mjs";
 import { tapped } from "./sample/requests.mjs";
@@ -43,6 +44,7 @@ const server = createServer(async (incoming, response) => {
     expireSilence(url.pathname.split("/").pop());
     return response.writeHead(204).end();
   }
+  if (url.pathname.startsWith("/v1/api/")) return sendJson(response, respondToGrpc(url));
   if (url.pathname.startsWith("/v1/")) return sendJson(response, respond(mesh, url));
   if (!url.pathname.startsWith("/dashboard/")) return response.writeHead(302, { location: "/dashboard/" }).end();
   await sendFile(response, url.pathname.slice("/dashboard/".length) || "index.html");

@@ -2,6 +2,7 @@
 import { computed, signal } from "@preact/signals";
 import { useEffect, useId, useState } from "preact/hooks";
 import type { Session } from "./api.generated";
+import type { Rejection } from "./grpc.generated";
 
 /** Undefined until the member has responded; null when the user is not signed in. */
 export const session = signal<Session | null | undefined>(undefined);
@@ -10,6 +11,8 @@ const LIVE_POLL_MS = 2000;
 /** Data is stale when its refresh is this late. */
 const OVERDUE_MS = 10_000;
 const TIMEOUT_MS = 15_000;
+/** A plan replays the observed calls, which may take much longer than a read. */
+const WRITE_TIMEOUT_MS = 75_000;
 /** A poll with a longer interval may cover a long time range, so the member gets this much more time. */
 const LONG_QUERY_MS = 20_000;
 const NO_RESPONSE = "the member does not respond";
@@ -47,6 +50,8 @@ export class ApiError extends Error {
   constructor(
     readonly status: number,
     message: string,
+    /** Why a change of the configuration is invalid, with the lines. */
+    readonly rejection?: Rejection,
   ) {
     super(message);
   }
@@ -67,30 +72,30 @@ export async function fetchJson<T>(path: string, options: RequestInit = {}, time
   const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
   if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);
   if (response.status === 401) session.value = null;
-  if (!response.ok) throw new ApiError(response.status, await reason(response));
+  if (!response.ok) throw await errorOf(response);
   return (response.status === 204 ? undefined : await response.json()) as T;
 }
 
-async function reason(response: Response): Promise<string> {
+async function errorOf(response: Response): Promise<ApiError> {
   const body = await response.json().catch(() => undefined);
-  return body?.error ?? `the member returned ${response.status}`;
+  return new ApiError(response.status, body?.error ?? `the member returned ${response.status}`, body?.rejection);
 }
 
 /** Sends write requests, and keeps the state of the last one for a form or a button. */
 export function useWrite<T>(onSuccess?: (response: T) => void) {
-  const [state, setState] = useState<{ isPending?: boolean; failure?: string }>({});
+  const [state, setState] = useState<{ isPending?: boolean; failure?: string; rejection?: Rejection }>({});
   const write = async (method: "POST" | "DELETE", path: string, body?: object) => {
     setState({ isPending: true });
     try {
       const headers = { "content-type": "application/json" };
-      const response = await fetchJson<T>(path, { method, headers, body: JSON.stringify(body) });
+      const response = await fetchJson<T>(path, { method, headers, body: JSON.stringify(body) }, WRITE_TIMEOUT_MS);
       setState({});
       onSuccess?.(response);
     } catch (error) {
-      setState({ failure: messageOf(error) });
+      setState({ failure: messageOf(error), rejection: error instanceof ApiError ? error.rejection : undefined });
     }
   };
-  return { write, ...state };
+  return { write, reset: () => setState({}), ...state };
 }
 
 export interface Polled<T> {

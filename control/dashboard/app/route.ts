@@ -1,7 +1,7 @@
 // Hash routing. The fragment has the page, and as its query all that the user has chosen, so that a link shows the same.
 import { batch, signal } from "@preact/signals";
 
-const PAGES_WITHOUT_SUBJECT = ["services", "hosts", "alerts", "changes", "apis", "mesh"] as const;
+const PAGES_WITHOUT_SUBJECT = ["services", "hosts", "alerts", "changes", "apis", "configuration", "identity", "store", "mesh"] as const;
 
 export type Route =
   | { page: "map" }
@@ -10,6 +10,8 @@ export type Route =
   /** `id`: a request ID or a trace ID. */
   | { page: "request"; id: string }
   | { page: "external"; name: string }
+  | ({ page: "resource" } & ResourceId)
+  | { page: "certificate"; serial: string }
   | { page: "unknown" };
 
 /** A parameter without a value is removed. */
@@ -60,6 +62,8 @@ export interface ResourceId {
 export const resourceLink = ({ group, kind, namespace, name }: ResourceId, more?: Changes) =>
   link(`#/resource/${[group || "core", kind, namespace || "-", name].map(encodeURIComponent).join("/")}`, more);
 
+export const certificateLink = (serial: string) => link(`#/certificate/${serial}`);
+
 /** To the flight recorder on the page of a service. */
 export const recordedLink = (namespace: string, name: string, requests: "failed" | "slowest") =>
   serviceLink(namespace, name, { requests });
@@ -74,13 +78,18 @@ export function withQuery(to: string, values: Changes): string {
 }
 
 export function parse(hash: string): Route {
-  const [page, first, second] = pathOf(hash).slice("#/".length).split("/").map(decode);
+  const [page, first, second, third, fourth] = pathOf(hash).slice("#/".length).split("/").map(decode);
   if (!page) return { page: "map" };
   const known = PAGES_WITHOUT_SUBJECT.find((name) => name === page);
   if (known) return { page: known };
   if (page === "external" && first) return { page, name: first };
   if (page === "service" && first && second) return { page, namespace: first, name: second };
   if (page === "request" && first) return { page, id: first };
+  if (page === "certificate" && first) return { page, serial: first };
+  if (page === "resource" && first && second && third && fourth) {
+    const group = first === "core" ? "" : first;
+    return { page, group, kind: second, namespace: third === "-" ? "" : third, name: fourth };
+  }
   return { page: "unknown" };
 }
 

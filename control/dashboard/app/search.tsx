@@ -140,7 +140,9 @@ async function findRequest(id: string, signal: AbortSignal): Promise<Result[]> {
 function useSlashKey(input: { current: HTMLInputElement | null }) {
   useEffect(() => {
     const onKey = (event: KeyboardEvent) => {
-      const isTyping = event.target instanceof HTMLInputElement || event.target instanceof HTMLTextAreaElement;
+      // The editor is in a shadow root, where `event.target` would only be its host.
+      const [target] = event.composedPath();
+      const isTyping = target instanceof HTMLElement && (target.matches("input, textarea") || target.isContentEditable);
       if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey) return;
       event.preventDefault();
       input.current?.focus();

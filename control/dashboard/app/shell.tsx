@@ -6,12 +6,18 @@ import { ChangesPage } from "./changes/page";
 import { fetchJson, session, staleness } from "./client";
 import { Icon, type IconName } from "./components/icons";
 import { RangePicker } from "./components/range_picker";
+import { ConfigurationPage } from "./configuration/page";
+import { ResourcePage } from "./configuration/resource";
+import { CertificatePage } from "./identity/certificate";
+import { IdentityPage } from "./identity/page";
+import { StorePage } from "./store/page";
+import { ForAdministrators } from "./components/for_administrators";
 import { timeWithSeconds } from "./format";
 import { HostsPage } from "./hosts";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
 import { RequestPage } from "./requests/page";
-import { link, parameters, type Route, route } from "./route";
+import { link, parameters, resourceLink, type Route, route } from "./route";
 import { Search } from "./search";
 import { ExternalPage, ServicePage } from "./service/page";
 import { ServicesPage } from "./services";
@@ -74,6 +80,10 @@ const titles = {
   alerts: "Alerts",
   changes: "Changes",
   apis: "APIs",
+  configuration: "Configuration",
+  identity: "Identity",
+  certificate: "Certificate",
+  store: "Store",
   mesh: "Mesh",
   unknown: "No such page",
 };
@@ -101,6 +111,28 @@ function Page({ route }: { route: Route }) {
       return <ChangesPage />;
     case "apis":
       return <ApisPage />;
+    case "configuration":
+      return <ConfigurationPage />;
+    case "resource":
+      return <ResourcePage key={resourceLink(route).split("?")[0]} id={route} />;
+    case "identity":
+      return (
+        <ForAdministrators title="Identity">
+          <IdentityPage />
+        </ForAdministrators>
+      );
+    case "certificate":
+      return (
+        <ForAdministrators title="Certificate">
+          <CertificatePage key={route.serial} serial={route.serial} />
+        </ForAdministrators>
+      );
+    case "store":
+      return (
+        <ForAdministrators title="Store">
+          <StorePage />
+        </ForAdministrators>
+      );
     case "mesh":
       return <MeshPage />;
     case "unknown":
@@ -138,8 +170,11 @@ function Header() {
         {tab("#/services", "Services", page === "services" || page === "service")}
         {tab("#/hosts", "Hosts", page === "hosts")}
         {tab("#/alerts", "Alerts", page === "alerts")}
-        {tab("#/changes", "Changes", page === "changes")}
         {tab("#/apis", "APIs", page === "apis")}
+        {tab("#/configuration", "Configuration", page === "configuration" || page === "resource")}
+        {tab("#/changes", "Changes", page === "changes")}
+        {tab("#/identity", "Identity", page === "identity" || page === "certificate")}
+        {tab("#/store", "Store", page === "store")}
         {tab("#/mesh", "Mesh", page === "mesh")}
       </nav>
       <RangePicker />

@@ -1,5 +1,5 @@
 // Serves the API of app/api.generated.ts from a sample mesh.
-import { changes, diffs, rollback, rollouts } from "./changes.mjs";
+import { changes, rollouts } from "./changes.mjs";
 import { appliedResources, splits } from "./details.mjs";
 import { ONSET } from "./mesh.mjs";
 import { alerts } from "./problems.mjs";
@@ -25,8 +25,7 @@ export function respond(mesh, { pathname, searchParams: query }) {
     hosts: () => hosts(mesh, until),
     requests: () => recorded(mesh, query, until),
     traces: () => trace(mesh, rest[0], until),
-    changes: () => (rest.length > 0 ? diffs(Number(rest[0])) : changes(mesh.services.length)),
-    rollback: () => rollback,
+    changes: () => changes(mesh.services.length),
     rollouts: () => rollouts,
     search: () => ({ results: search(mesh, query.get("q") ?? "") }),
     "api-usage": () => ({ usage: apiUsage(query.get("to")) }),

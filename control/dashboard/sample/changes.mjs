@@ -44,11 +44,22 @@ export const changes = (proxies) => ({
   })),
 });
 
-export const diffs = (revision) =>
-  history.filter((one) => one[0] === revision).map(([, , , change, field]) => ({ change, fields: [field] }));
+const diffs = (revision) =>
+  history
+    .filter((one) => one[0] === revision)
+    .map(([, , , change, field]) => {
+      const [kind, namespace, name, verb] = change.split(/[ /]/);
+      const action = verb === "created" ? "CREATED" : "UPDATED";
+      return { change: { action, resource: { kind, namespace, name } }, fields: [field] };
+    });
 
-/** Each rollback is a dry run of the newest change. */
-export const rollback = { revision: 0, readRevision: 143, diffs: diffs(143), errors: [], warnings: [] };
+/** The sample has only the methods of the page Changes. Each rollback is a dry run of the newest change. */
+export function respondToGrpc(url) {
+  if (url.pathname.endsWith("/Diff")) return { diffs: diffs(JSON.parse(url.searchParams.get("request")).to) };
+  if (url.pathname.endsWith("/Rollback")) {
+    return { result: { revision: 0, warnings: [] }, readRevision: 143, diffs: diffs(143) };
+  }
+}
 
 export const rollouts = [
   {

@@ -1,4 +1,16 @@
-import type { FieldChange, ResourceDiff } from "../api.generated";
+import { titleOf, useRead } from "../grpc";
+import type { FieldChange, ResourceDiff, ResourceName } from "../grpc.generated";
+
+/** The words of `kubectl apply`. */
+export const ACTIONS = { UNCHANGED: "unchanged", CREATED: "created", UPDATED: "configured", DELETED: "deleted" };
+/** The diff between two revisions never changes, so it is only requested again after an error. */
+const DIFF_POLL_MS = 60_000;
+
+/** What has changed after the revision `from`, up to `to`. */
+export function RevisionDiffs(request: { from: number; to: number; filter?: ResourceName }) {
+  const { value, error } = useRead("meshstore.mesh.v1.Mesh/Diff", request, DIFF_POLL_MS);
+  return error ? <p class="note failing">{error.message}</p> : <Diffs diffs={value?.diffs ?? []} />;
+}
 
 /** Each resource with the old and the new values of its changed fields. */
 export function Diffs({ diffs }: { diffs: ResourceDiff[] }) {
@@ -6,8 +18,10 @@ export function Diffs({ diffs }: { diffs: ResourceDiff[] }) {
     <>
       {diffs.map(({ change, fields }) => (
         <div class="diff">
-          <b>{change}</b>
-          {fields.length === 0 && change.endsWith("configured") && <p class="soft">Only redacted values differ.</p>}
+          <b>
+            {titleOf(change.resource)} {ACTIONS[change.action]}
+          </b>
+          {fields.length === 0 && change.action === "UPDATED" && <p class="soft">Only redacted values differ.</p>}
           {fields.map((field) => (
             <Field {...field} />
           ))}

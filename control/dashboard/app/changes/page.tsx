@@ -1,12 +1,12 @@
 // The history of the configuration: each revision with its author, its diff, and the proxies that run it.
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { ConfigChange, ConfigChanges, ResourceDiff } from "../api.generated";
+import type { ConfigChange, ConfigChanges } from "../api.generated";
 import { session, usePolled } from "../client";
 import { Command } from "../components/command";
 import { dateAndTime, plural } from "../format";
 import { parameters } from "../route";
 import { now, range } from "../time_range";
-import { Diffs } from "./diffs";
+import { RevisionDiffs } from "./diffs";
 import { Rollback } from "./rollback";
 import { Rollouts } from "./rollouts";
 import { superseded } from "./superseded";
@@ -15,8 +15,6 @@ import { superseded } from "./superseded";
 const NAMED_MAX = 2;
 /** The changes that are loaded to find a linked revision. */
 const SEARCHED_MAX = 500;
-/** A diff never changes, so it is only requested again after an error. */
-const DIFF_POLL_MS = 60_000;
 
 export function ChangesPage() {
   return (
@@ -113,14 +111,12 @@ function Propagation({ change, later }: { change: ConfigChange; later: ConfigCha
 }
 
 function Details({ change }: { change: ConfigChange }) {
-  const { value: diffs, error } = usePolled<ResourceDiff[]>(`/v1/mesh/changes/${change.revision}`, DIFF_POLL_MS);
   return (
     <div class="details">
       {change.unsynced.map((proxy) => (
         <p class="problem">{proxy}</p>
       ))}
-      {error && <p class="note failing">{error.message}</p>}
-      {diffs && <Diffs diffs={diffs} />}
+      <RevisionDiffs from={change.revision - 1} to={change.revision} />
       {session.value?.mayWrite && change.source !== "rollout" && (
         <Rollback to={change.revision - 1} namespace={change.namespace} />
       )}

@@ -1,0 +1,37 @@
+// Typed calls of the gRPC API, which the member transcodes. They have the rights of the user who is signed in.
+import { fetchJson, type Polled, usePolled, useWrite } from "./client";
+import type { Reads, Resource, ResourceName, Writes } from "./grpc.generated";
+import { type ResourceId, withQuery } from "./route";
+
+/** A field that a request leaves out has its default value. */
+type Request<T> = T extends object ? { [Field in keyof T]?: Request<T[Field]> } : T;
+
+const pathOf = (method: keyof Reads, request: object) =>
+  withQuery(`/v1/api/${method}`, { request: JSON.stringify(request) });
+
+export const read = <Method extends keyof Reads>(method: Method, request: Request<Reads[Method][0]>) =>
+  fetchJson<Reads[Method][1]>(pathOf(method, request));
+
+/** Polls a method, as `usePolled` does. */
+export const useRead = <Method extends keyof Reads>(
+  method: Method,
+  request: Request<Reads[Method][0]>,
+  everyMs?: number,
+): Polled<Reads[Method][1]> => usePolled(pathOf(method, request), everyMs);
+
+/** Calls a method that needs the session's CSRF token, as `useWrite` does. */
+export function useCall<Method extends keyof Writes>(method: Method, onSuccess: (response: Writes[Method][1]) => void) {
+  const { write, ...state } = useWrite(onSuccess);
+  return { call: (request: Request<Writes[Method][0]>) => write("POST", `/v1/api/${method}`, request), ...state };
+}
+
+/** Two API groups have the kind Gateway, so a request names the group too. */
+export const nameOf = ({ group, kind, namespace, name }: ResourceId): ResourceName => ({
+  kind: group ? `${kind}.${group}` : kind,
+  namespace,
+  name,
+});
+
+/** Such as `VirtualService shop/reviews`. */
+export const titleOf = ({ kind, namespace, name }: Resource | ResourceId) =>
+  `${kind} ${namespace && `${namespace}/`}${name}`;
