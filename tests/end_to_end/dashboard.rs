@@ -32,6 +32,18 @@ async fn a_browser_shows_the_demo() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_browser_edits_a_policy_revokes_a_certificate_and_watches_a_key() {
+    let mut mesh = Mesh::start(&["bookinfo-ratings", "bookinfo-details"]).await;
+    mesh.apply_examples(&["services.yaml"]).await;
+    mesh.start_pod("ratings", "bookinfo-ratings").await;
+    let details = mesh.start_pod("details", "bookinfo-details").await;
+    let mut driver = Command::new("node");
+    driver.arg(format!("{DIR}/control.mjs")).current_dir(mesh.path("")).env("PATH", harness::search_path());
+    driver.args([mesh.address(), mesh.client_address(), details.outbound].map(|address| address.to_string()));
+    harness::outcome(&mut driver).await.unwrap_or_else(|errors| panic!("{errors}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn people_log_in_to_an_application_the_dashboard_and_the_command_line() {
     let dashboard = free_port();
     let mut mesh = Mesh::start_with(&[], &["--listen-dashboard-addr", &dashboard.to_string()]).await;

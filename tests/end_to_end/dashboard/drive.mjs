@@ -5,18 +5,16 @@
 // --stop: the process of the app `ratings`. COMMAND: routes 10 % of the reviews to v3.
 import { execFileSync } from "node:child_process";
 import { parseArgs } from "node:util";
-import { chromium } from "playwright-core";
 import { driveSample } from "./sample.mjs";
-import { checkAccessibility, step, TIMEOUT } from "./steps.mjs";
+import { checkAccessibility, launch, step, TIMEOUT } from "./steps.mjs";
 
 const text = { type: "string" };
 const { values, positionals } = parseArgs({ options: { dashboard: text, stop: text }, allowPositionals: true });
 
 /** A change of a route is shown within this time. */
 const CHANGE_MAX = { timeout: 5_000 };
-const OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"];
 
-const browser = await chromium.launch({ executablePath: onPath("chromium"), args: OFFLINE });
+const browser = await launch();
 try {
   const page = await browser.newPage({ viewport: { width: 1400, height: 900 } });
   const problems = watch(page);
@@ -43,10 +41,6 @@ async function listsTheAlert(page) {
   const problems = page.getByRole("table", { name: "Problems" });
   await problems.getByText(/^MeshService/).first().waitFor(TIMEOUT);
   step("the Alerts page lists the problem");
-}
-
-function onPath(program) {
-  return execFileSync("sh", ["-c", `command -v ${program}`], { encoding: "utf8" }).trim();
 }
 
 /** Collects errors, and requests that leave the host of the page. */

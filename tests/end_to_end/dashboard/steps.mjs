@@ -1,8 +1,17 @@
-// What the steps on the demo and on the sample share.
+// What the browser tests share.
+import { execFileSync } from "node:child_process";
 import axe from "axe-core";
+import { chromium } from "playwright-core";
 
 /** Timeout for steps that wait for traffic in the mesh. */
 export const TIMEOUT = { timeout: 60_000 };
+
+/** Starts the Chromium of the PATH, without its own requests to the internet. */
+export function launch() {
+  const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+  const args = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"];
+  return chromium.launch({ executablePath, args });
+}
 
 export function step(what) {
   console.log(`✓ ${what}`);
