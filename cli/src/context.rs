@@ -38,8 +38,7 @@ pub(crate) enum Command {
     /// Prints the contexts
     #[command(after_help = "Example:\n  meshstore context list")]
     List {
-        /// Output format
-        #[arg(short, long, value_enum, default_value_t = Output::Table)]
+        #[command(flatten)]
         output: Output,
     },
     /// Sets the current context

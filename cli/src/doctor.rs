@@ -45,8 +45,7 @@ pub(crate) struct Args {
     /// tokens
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "meshstore-bug-report.json")]
     bundle: Option<PathBuf>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     host: HostDir,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use chrono::{DateTime, SecondsFormat};
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Arg, ArgMatches, Command, builder::{PossibleValuesParser, TypedValueParser}};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -54,6 +54,28 @@ impl Output {
             Self::Yaml => yaml(std::slice::from_ref(document), out),
             Self::Table | Self::Wide | Self::Dot | Self::Csv | Self::Name => Ok(text(out)?),
         }
+    }
+}
+
+/// Defines the flag once. A command with the usual formats has `#[command(flatten)] output: Output`.
+impl clap::Args for Output {
+    fn augment_args(command: Command) -> Command {
+        let flag = Arg::new("output").short('o').long("output").value_name("OUTPUT").help("Output format");
+        command.arg(flag.value_parser(clap::value_parser!(Self)).default_value("table"))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for Output {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(matches.get_one("output").copied().unwrap_or(Self::Table))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|output| *self = output)
     }
 }
 

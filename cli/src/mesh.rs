@@ -438,8 +438,7 @@ pub(crate) struct ApplyArgs {
     recursive: bool,
     #[command(flatten)]
     prune: prune::PruneArgs,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     /// Only validate, and store nothing; kubectl's client and server both validate on the server
     #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
@@ -500,8 +499,7 @@ pub(crate) struct DeleteArgs {
     /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     /// Only validate, and delete nothing; kubectl's client and server both validate on the server
     #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,

@@ -66,8 +66,7 @@ pub(crate) struct ListArgs {
     /// Namespace
     #[arg(short, long, default_value = "default")]
     namespace: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -21,8 +21,7 @@ pub(super) fn no_gateway() -> String {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation status")]
 pub(crate) struct StatusArgs {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

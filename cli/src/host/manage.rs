@@ -20,8 +20,7 @@ use crate::{
   meshstore host list
   meshstore host list -o json")]
 pub(crate) struct ListArgs {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -37,8 +36,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct DrainArgs {
     /// Name of the host
     host: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -51,8 +49,7 @@ pub(crate) struct DrainArgs {
 pub(crate) struct UncordonArgs {
     /// Name of the host
     host: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -71,8 +68,7 @@ pub(crate) struct RemoveArgs {
     /// The reason. The CA log records it, with your name
     #[arg(long, value_name = "TEXT", default_value = "host was removed")]
     reason: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -45,8 +45,7 @@ pub(crate) struct ListArgs {
     /// Print only the signed tree head of the CA log, in JSON, for a later 'meshstore identity verify --tree-head'
     #[arg(long, conflicts_with_all = ["all", "filter", "output"])]
     tree_head: bool,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -38,8 +38,7 @@ pub(crate) struct ShowArgs {
     /// Identity, whose newest certificate is shown, or a serial number
     #[arg(value_name = "NAMESPACE/SERVICE_ACCOUNT|SPIFFE_ID|SERIAL", value_parser = selector)]
     selector: CertificateSelector,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -52,8 +52,7 @@ pub(crate) struct AnalyzeArgs {
     /// List each resource and field that has no effect here, as JSON and YAML do
     #[arg(long)]
     verbose: bool,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -48,8 +48,7 @@ pub(crate) struct ExplainArgs {
     /// Address of the caller, for policies with ipBlocks [default: that of its workload]
     #[arg(long, value_name = "IP")]
     ip: Option<IpAddr>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

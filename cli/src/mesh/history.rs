@@ -67,8 +67,7 @@ pub(crate) struct HistoryArgs {
     /// Maximum number of changes to list
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -90,8 +89,7 @@ pub(crate) struct DiffArgs {
     to: Option<i64>,
     #[command(flatten)]
     resources: ResourceFlags,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -126,8 +124,7 @@ pub(crate) struct RollbackArgs {
     dry_run: bool,
     #[command(flatten)]
     wait: WaitFlags,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

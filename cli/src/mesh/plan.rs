@@ -55,8 +55,7 @@ pub(crate) struct PlanArgs {
     /// Namespace; files must not name another one [default: default]
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

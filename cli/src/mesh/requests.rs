@@ -85,8 +85,7 @@ fn print_requests(requests: &[AccessLogEntry], wide: bool, out: &mut dyn Write) 
 pub(crate) struct TraceArgs {
     /// The trace ID
     id: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

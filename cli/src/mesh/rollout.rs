@@ -63,8 +63,7 @@ pub(crate) struct ActionArgs {
     /// The reason, for 'meshstore mesh history'
     #[arg(short, long)]
     message: Option<String>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -15,8 +15,7 @@ use crate::{document::Output, failure::Failure, output::table};
 
 The error budget is what may fail in the SLO's window. At a burn rate of 1 it lasts exactly for the window.")]
 pub(crate) struct SloArgs {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

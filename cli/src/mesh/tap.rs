@@ -28,8 +28,7 @@ pub(crate) struct TapArgs {
     /// Maximum number of requests per second; more are dropped
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     rate: u32,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -84,8 +84,7 @@ pub(crate) struct TryScriptArgs {
     /// Namespace of resources without one
     #[arg(short, long, default_value = "default")]
     namespace: String,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
 }
 

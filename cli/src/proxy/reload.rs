@@ -27,8 +27,7 @@ pub(crate) struct Args {
     /// All proxies of this user, one after another; for root, those of all users
     #[arg(long, conflicts_with = "pids")]
     all: bool,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
 }
 

@@ -20,8 +20,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: an ID does not reveal the token\n  meshstore cluster token list")]
 pub(crate) struct ListArgs {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,

@@ -51,8 +51,7 @@ pub(crate) struct StatusArgs {
     /// Fail if --wait takes longer; the rollout continues [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
