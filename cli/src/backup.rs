@@ -12,10 +12,12 @@ use std::{
 };
 
 use client::{Password, Snapshot, membership::IssuingCa};
+use serde_json::json;
 use server::backup::{self, Bucket, BucketUrl, Header};
 use types::TrustDomain;
 
 use super::{
+    document::Output,
     failure::{Exit, Failure, unreadable, unwritable},
     mesh::{AdminFlags, failed},
     output::size,
@@ -39,6 +41,8 @@ pub(crate) struct BackupArgs {
     /// Afterwards, keep only this many backups of this mesh in the directory or bucket [default: all]
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     passphrase: PassphraseFlag,
     #[command(flatten)]
@@ -82,7 +86,8 @@ impl BackupArgs {
         let summary = source.save(&file).await?;
         bucket.upload(&name, file).await?;
         writeln!(io::stderr(), "{summary}")?;
-        writeln!(io::stdout(), "{url}/{name}")?;
+        let file = format!("{url}/{name}");
+        self.output.print_line(&json!({"file": file}), &file)?;
         for old in self.surplus(&name, existing) {
             bucket.delete(&old).await?;
             writeln!(io::stderr(), "Deleted {url}/{old}")?;
@@ -99,7 +104,7 @@ impl BackupArgs {
         partial.persist(&path).map_err(|error| unwritten(error.error))?;
         File::open(directory).and_then(|directory| directory.sync_all()).map_err(unwritten)?;
         writeln!(io::stderr(), "{summary}")?;
-        writeln!(io::stdout(), "{}", path.display())?;
+        self.output.print_line(&json!({"file": path.to_string_lossy()}), path.display())?;
         let files = fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_file());
         let existing = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         for old in self.surplus(&path.file_name().unwrap_or_default().to_string_lossy(), existing) {

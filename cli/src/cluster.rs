@@ -15,12 +15,10 @@ mod members;
 
 use client::{Client, MemberInfo};
 use proto::upgrade::ProbeResponse;
+use serde_json::json;
 
 use super::{connection::ConnectionFlags, document::Output, etcd::Context, failure::Failure, output::Format, token};
-use std::{
-    io::{self, Write},
-    time::Instant,
-};
+use std::time::Instant;
 
 /// Creates clusters, manages their members, and creates join tokens and credentials
 #[derive(Debug, clap::Subcommand)]
@@ -88,7 +86,7 @@ async fn promote(context: &Context, name: &str) -> Result<(), Failure> {
     let client = context.client()?;
     let member = find(&client, name).await?;
     client.member_promote(member.id).await?;
-    print_result(&member, "is a voting member now")
+    print_result(context, &member, "is a voting member now")
 }
 
 /// The output format of a command that has etcdctl's flags.
@@ -101,14 +99,6 @@ fn output(context: &Context) -> Output {
     }
 }
 
-#[derive(serde::Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ProbeResult<'a> {
-    index: u64,
-    latency_ms: f64,
-    cluster_version: &'a str,
-}
-
 async fn probe(context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     // Connects first, so that only the commit latency is measured.
@@ -116,17 +106,16 @@ async fn probe(context: &Context) -> Result<(), Failure> {
     let started = Instant::now();
     let ProbeResponse { index, cluster_version } = client.probe().await?;
     let latency = started.elapsed().as_secs_f64() * 1000.0;
-    let result = ProbeResult { index, latency_ms: latency, cluster_version: &cluster_version };
-    output(context).print(&result, &mut io::stdout(), |out| {
-        writeln!(out, "committed entry {index} in {latency:.1} ms (cluster version {cluster_version})")
-    })
+    let document = json!({"index": index, "latencyMs": latency, "clusterVersion": cluster_version});
+    let text = format!("committed entry {index} in {latency:.1} ms (cluster version {cluster_version})");
+    output(context).print_line(&document, text)
 }
 
 async fn remove(context: &Context, name: &str) -> Result<(), Failure> {
     let client = context.client()?;
     let member = find(&client, name).await?;
     client.member_remove(member.id).await?;
-    print_result(&member, "is removed from the cluster; its data directory can be deleted")
+    print_result(context, &member, "is removed from the cluster; its data directory can be deleted")
 }
 
 async fn transfer(context: &Context, name: &str) -> Result<(), Failure> {
@@ -140,7 +129,7 @@ async fn transfer(context: &Context, name: &str) -> Result<(), Failure> {
         Failure::error("the cluster has no leader").hint("run 'meshstore cluster members' to see why")
     })?;
     context.connection.client_of(urls)?.move_leader(member.id).await?;
-    print_result(member, "is the leader now")
+    print_result(context, member, "is the leader now")
 }
 
 async fn find(client: &Client, name: &str) -> Result<MemberInfo, Failure> {
@@ -165,8 +154,9 @@ fn display_name(member: &MemberInfo) -> String {
     if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
 }
 
-fn print_result(member: &MemberInfo, what: &str) -> Result<(), Failure> {
-    Ok(writeln!(io::stdout(), "{} {what}", display_name(member))?)
+fn print_result(context: &Context, member: &MemberInfo, what: &str) -> Result<(), Failure> {
+    let document = json!({"name": member.name, "id": format!("{:x}", member.id)});
+    output(context).print_line(&document, format!("{} {what}", display_name(member)))
 }
 
 /// Parses a member's name.

@@ -14,6 +14,7 @@ mod discovery;
 
 use server::bootstrap::admin_files;
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -71,6 +72,8 @@ pub(crate) enum Command {
         /// Name of the context [default: the current one]
         #[arg(long, value_name = "NAME", env = VARIABLE, global = true)]
         context: Option<String>,
+        #[command(flatten)]
+        output: Output,
     },
 }
 
@@ -93,12 +96,12 @@ impl Command {
                 file.delete(&name)?;
                 Ok(writeln!(io::stderr(), "Deleted the context {name}.")?)
             }
-            Self::Env { context } => {
+            Self::Env { context, output } => {
                 let config = file.read()?;
                 let name = context.or_else(|| config.current_context.clone());
                 let name =
                     name.ok_or_else(|| Failure::bad_args("there is no current context").hint("give --context"))?;
-                print_exports(&config.require(&name)?.clone().refreshed().await)
+                print_exports(&config.require(&name)?.clone().refreshed().await, output)
             }
         }
     }
@@ -161,13 +164,16 @@ fn list(file: &ConfigFile, output: Output) -> Result<(), Failure> {
     })
 }
 
-fn print_exports(context: &MeshContext) -> Result<(), Failure> {
+fn print_exports(context: &MeshContext, output: Output) -> Result<(), Failure> {
     let [cert, key, cacert] = admin_files(&context.credentials).map(|path| path.display().to_string());
-    for (name, value) in
-        [("ENDPOINTS", context.client_urls()?.join(",")), ("CACERT", cacert), ("CERT", cert), ("KEY", key)]
-    {
-        // The endpoints come from a server or an imported file, and a shell evaluates them.
-        writeln!(io::stdout(), "export ETCDCTL_{name}={}", shlex::try_quote(&value).map_err(Failure::error)?)?;
-    }
-    Ok(())
+    let endpoints = context.client_urls()?.join(",");
+    let variables =
+        [("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_CACERT", cacert), ("ETCDCTL_CERT", cert), ("ETCDCTL_KEY", key)];
+    output.print(&BTreeMap::from(variables.clone()), &mut io::stdout().lock(), |out| {
+        for (name, value) in variables {
+            // The endpoints come from a server or an imported file, and a shell evaluates them.
+            writeln!(out, "export {name}={}", shlex::try_quote(&value).map_err(io::Error::other)?)?;
+        }
+        Ok(())
+    })
 }

@@ -8,9 +8,11 @@ use std::{
 };
 
 use client::mesh::SignInRequest;
+use serde_json::json;
 
 use self::forwarder::Forwarder;
 use super::{
+    document::Output,
     duration,
     failure::Failure,
     mesh::{AdminFlags, failed},
@@ -42,6 +44,8 @@ pub(crate) struct DashboardArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl, requires = "token")]
     ttl: Option<Duration>,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -52,7 +56,7 @@ impl DashboardArgs {
         let response =
             client.dashboard_sign_in(SignInRequest { session: self.token, ttl_seconds }).await.map_err(failed)?;
         if self.token {
-            return Ok(writeln!(io::stdout(), "{}", response.token)?);
+            return self.output.print_line(&json!({"token": response.token}), &response.token);
         }
         let url = match self.admin.kubernetes() {
             Some(mesh) => format!("https://{}", mesh.address),
@@ -65,7 +69,7 @@ impl DashboardArgs {
         let url = forwarder.as_ref().map_or(url, |forwarder| format!("http://{}", forwarder.address));
         // Browsers do not send the URL fragment, so that no log has the token.
         let link = format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token);
-        writeln!(io::stdout(), "{link}")?;
+        self.output.print_line(&json!({"url": link}), &link)?;
         if !self.no_open {
             browser::open(&link);
         }

@@ -1,16 +1,28 @@
-//! `-o`, the output format of the commands for mesh, identity, cluster and federation. etcdctl's `-w` is in `output`.
+//! `-o`, the output format of meshstore's own commands. etcdctl's `-w` is in `output`.
+//!
+//! `docs/reference/scripting.md` promises these conventions to scripts:
+//!
+//! - The top level of a document is an object, so that a later release can add fields. [`Output::print`] enforces that.
+//! - A time is a [`Timestamp`]. A duration is a number, and its field's name ends with its unit.
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     io::{self, Write},
 };
 
 use chrono::{DateTime, SecondsFormat};
-use clap::{Arg, ArgMatches, Command, builder::{PossibleValuesParser, TypedValueParser}};
+use clap::{
+    Arg, ArgMatches, Command,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::failure::Failure;
+
+/// The formats of a command that prints resources to apply, for [`Output::one_of`].
+pub(crate) const MANIFEST_FORMATS: &[(&str, Output)] = &[("yaml", Output::Yaml), ("json", Output::Json)];
 
 /// A format of `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -42,8 +54,30 @@ impl Output {
         PossibleValuesParser::new(formats.iter().map(|(name, _)| *name)).map(format)
     }
 
+    /// Whether standard output is reserved for a document.
+    pub(crate) fn is_document(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml)
+    }
+
     /// Prints `document` as JSON or YAML. In any other format, prints what `text` writes.
+    ///
+    /// The document must be an object; [`named_list`] makes one of a list. Any other fails in every format, so that the
+    /// first test of a new command finds the mistake.
     pub(crate) fn print(
+        self,
+        document: &impl Serialize,
+        out: &mut dyn Write,
+        text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), Failure> {
+        let document = serde_json::to_value(document).map_err(io::Error::from)?;
+        if !document.is_object() {
+            return Err(Failure::error("the result is not an object, which is a bug of meshstore"));
+        }
+        self.print_in_foreign_format(&document, out, text)
+    }
+
+    /// As [`Self::print`], for a document whose format another tool defines. It may be an array.
+    pub(crate) fn print_in_foreign_format(
         self,
         document: &impl Serialize,
         out: &mut dyn Write,
@@ -54,6 +88,27 @@ impl Output {
             Self::Yaml => yaml(std::slice::from_ref(document), out),
             Self::Table | Self::Wide | Self::Dot | Self::Csv | Self::Name => Ok(text(out)?),
         }
+    }
+
+    /// Prints `document` to standard output, or else `line`.
+    pub(crate) fn print_line(self, document: &impl Serialize, line: impl Display) -> Result<(), Failure> {
+        self.print(document, &mut io::stdout().lock(), |out| writeln!(out, "{line}"))
+    }
+
+    /// Prints `document` to standard output, or else each of `lines`.
+    pub(crate) fn print_lines(
+        self,
+        document: &impl Serialize,
+        lines: impl IntoIterator<Item: Display>,
+    ) -> Result<(), Failure> {
+        self.print(document, &mut io::stdout().lock(), |out| {
+            lines.into_iter().try_for_each(|line| writeln!(out, "{line}"))
+        })
+    }
+
+    /// Where a command reports its steps: standard output, unless that is reserved for a document.
+    pub(crate) fn progress(self) -> Box<dyn Write + Send> {
+        if self.is_document() { Box::new(io::stderr()) } else { Box::new(io::stdout()) }
     }
 }
 

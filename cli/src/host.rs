@@ -22,7 +22,7 @@ use types::{HOSTS_NAMESPACE, Namespace, ServiceAccount};
 #[cfg(target_os = "linux")]
 pub(crate) use self::joined::{HostDir, JoinedHost, with_certificate_renewal};
 use super::{
-    document::manifest,
+    document::{Output, Timestamp, manifest},
     duration, expiry,
     failure::Failure,
     mesh::{AdminFlags, apply_one, failed},
@@ -75,6 +75,8 @@ pub(crate) struct AddArgs {
     /// Time until the join token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -149,7 +151,11 @@ impl AddArgs {
             expiry::display(token.expires_at)
         )?;
         let encoded = json!(HostToken { bootstrap, token: token.token }).to_string();
-        Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encoded))?)
+        let expires = Timestamp::from_seconds(token.expires_at);
+        let token = format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encoded));
+        let command = format!("meshstore host join {token}");
+        let document = json!({"name": self.host.as_str(), "token": token, "expires": expires, "command": command});
+        self.output.print_line(&document, command)
     }
 }
 

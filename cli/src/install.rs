@@ -9,12 +9,13 @@ use std::{
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kubernetes::install::{self, Cluster, Finding, InstallError, Plan, Uninstalled, Values};
+use serde_json::json;
 use server::bootstrap::MtlsMode;
 use types::Namespace;
 
 use super::{
     bool_flags,
-    document::{self, Output},
+    document::{self, MANIFEST_FORMATS, Output},
     duration,
     failure::Failure,
 };
@@ -64,7 +65,7 @@ pub(crate) struct InstallArgs {
     #[arg(long)]
     dry_run: bool,
     /// Format of the manifests; implies --dry-run [default: yaml]
-    #[arg(short, long, value_name = "FORMAT", value_parser = Output::one_of(&[("yaml", Output::Yaml), ("json", Output::Json)]))]
+    #[arg(short, long, value_name = "FORMAT", value_parser = Output::one_of(MANIFEST_FORMATS))]
     output: Option<Output>,
     /// How long to wait until the mesh is ready
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "5m")]
@@ -86,6 +87,8 @@ pub(crate) struct UninstallArgs {
     /// meshstore-system
     #[arg(long)]
     purge: bool,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     cluster: KubeconfigFlags,
 }
@@ -187,6 +190,7 @@ impl InstallArgs {
         if self.dry_run || self.output.is_some() {
             return document::yaml(&plan.manifests, &mut io::stdout());
         }
+        let report = reporter(Output::Table);
         report(&format!("Installing in the namespace {} of {}", plan.namespace, cluster.url));
         plan.apply(&cluster, self.timeout, &report).await?;
         let mut out = io::stdout();
@@ -218,10 +222,11 @@ impl InstallArgs {
 impl UninstallArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let cluster = self.cluster.open().await?;
+        let report = reporter(self.output);
         report(&format!("Uninstalling from {}", cluster.url));
         let Uninstalled { namespace, pods } =
             install::uninstall(&cluster, self.cluster.namespace(), self.purge, &report).await?;
-        let mut out = io::stdout();
+        let mut out = self.output.progress();
         writeln!(out, "\nThe mesh is removed. The CRDs and their resources stay.")?;
         if !self.purge {
             writeln!(
@@ -239,17 +244,17 @@ impl UninstallArgs {
         if pods.len() > PODS_SHOWN {
             writeln!(out, "  and {} more", pods.len() - PODS_SHOWN)?;
         }
-        Ok(())
+        self.output.print(&json!({"namespace": namespace, "podsToRestart": pods}), &mut io::stdout(), |_| Ok(()))
     }
 }
 
 impl RemoveNodeAgentArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        Ok(install::remove_node_agent(&self.namespace, self.uninstalling, &report).await?)
+        Ok(install::remove_node_agent(&self.namespace, self.uninstalling, &reporter(Output::Table)).await?)
     }
 }
 
-/// Prints a line of progress. A closed output does not stop the work halfway.
-fn report(line: &str) {
-    let _ = writeln!(io::stdout(), "{}", types::printable(line));
+/// A function that prints a line of progress. A closed output does not stop the work halfway.
+fn reporter(output: Output) -> impl Fn(&str) {
+    move |line| drop(writeln!(output.progress(), "{}", types::printable(line)))
 }

@@ -68,6 +68,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use connection::ConnectionFlags;
+use document::Output;
 use failure::{Exit, Failure};
 use std::{
     ffi::{OsStr, OsString},
@@ -120,7 +121,10 @@ enum Command {
     #[command(flatten)]
     Etcd(Box<etcd::Command>),
     /// Prints the version
-    Version,
+    Version {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Prints a completion script for a shell
     #[command(after_help = "Example:\n  meshstore completion bash > /etc/bash_completion.d/meshstore")]
     Completion {
@@ -317,7 +321,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Store(command) => command.run(&cli.flags, false).await,
         Command::Etcd(command) => command.run(&cli.flags, true).await,
         Command::ManPages { directory } => write_man_pages(&directory),
-        Command::Version => print_version(),
+        Command::Version { output } => print_version(output),
         Command::Completion { shell } => Ok(io::stdout().write_all(&completion::script(shell, &command()))?),
     }
 }
@@ -327,10 +331,10 @@ fn write_man_pages(directory: &Path) -> Result<(), Failure> {
     written.map_err(|error| failure::unwritable(directory, &error))
 }
 
-fn print_version() -> Result<(), Failure> {
-    let mut stdout = io::stdout();
-    writeln!(stdout, "meshstore version: {}", env!("CARGO_PKG_VERSION"))?;
-    Ok(writeln!(stdout, "etcd API version: {}", ::member::ETCD_API_VERSION)?)
+fn print_version(output: Output) -> Result<(), Failure> {
+    let version = env!("CARGO_PKG_VERSION");
+    let document = serde_json::json!({"version": version, "etcdApiVersion": ::member::ETCD_API_VERSION});
+    output.print_line(&document, format!("meshstore version: {version}\netcd API version: {}", ::member::ETCD_API_VERSION))
 }
 
 #[cfg(test)]

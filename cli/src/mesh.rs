@@ -715,23 +715,19 @@ pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
 }
 
 /// Applies a resource that another command has made, and prints the result.
-pub(super) async fn apply_and_print(client: &Client, resource: &resources::Resource) -> Result<(), Failure> {
+pub(super) async fn apply_and_print(client: &Client, resource: &resources::Resource, output: Output) -> Result<(), Failure> {
     let sources = vec![Source { name: String::new(), text: resource.to_json() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
-    ChangeResult::of_apply(response, false)?.print(Output::Table)
+    ChangeResult::of_apply(response, false)?.print(output)
 }
 
-/// Deletes a resource for another command, and prints the result.
-pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, name: &str) -> Result<(), Failure> {
-    delete_named(admin, kind, namespace, vec![name.to_owned()]).await
-}
-
-/// Deletes several resources, all of them or none.
+/// Deletes resources for another command, all of them or none, and prints the result.
 pub(super) async fn delete_named(
     admin: AdminFlags,
     kind: &str,
     namespace: &str,
     mut names: Vec<String>,
+    output: Output,
 ) -> Result<(), Failure> {
     names.insert(0, kind.to_owned());
     let namespace = Some(namespace.to_owned());
@@ -739,7 +735,7 @@ pub(super) async fn delete_named(
         names,
         filenames: Vec::new(),
         recursive: false,
-        output: Output::Table,
+        output,
         dry_run: false,
         strict: false,
         ignore_not_found: false,

@@ -3,11 +3,13 @@
 mod list;
 
 use super::{
+    document::{Output, Timestamp},
     duration, expiry,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, failed},
     output::cell,
 };
+use serde_json::json;
 use std::{
     fs,
     io::{self, Write},
@@ -34,6 +36,8 @@ pub(crate) enum Token {
         #[arg(value_name = "ID", required = true)]
         ids: Vec<String>,
         #[command(flatten)]
+        output: Output,
+        #[command(flatten)]
         admin: AdminFlags,
     },
 }
@@ -55,6 +59,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DIR")]
     output_dir: Option<PathBuf>,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -63,13 +69,14 @@ impl Token {
         match self {
             Self::Create(arguments) => arguments.run().await,
             Self::List(arguments) => arguments.run().await,
-            Self::Delete { ids, admin } => {
+            Self::Delete { ids, output, admin } => {
                 let client = admin.client().await?;
                 for id in &ids {
                     let deleted = client.delete_join_token(id).await.map_err(failed)?;
-                    writeln!(io::stdout(), "join token {id} for {} deleted", cell::short_identity(&deleted.spiffe_id))?;
+                    let identity = cell::short_identity(&deleted.spiffe_id);
+                    writeln!(output.progress(), "join token {id} for {identity} deleted")?;
                 }
-                Ok(())
+                output.print(&json!({"deleted": ids}), &mut io::stdout(), |_| Ok(()))
             }
         }
     }
@@ -77,7 +84,7 @@ impl Token {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { identity: (namespace, service_account), ttl, labels, output_dir, admin } = self;
+        let Self { identity: (namespace, service_account), ttl, labels, output_dir, output, admin } = self;
         let labels = labels.into_iter().collect();
         let client = admin.client().await?;
         let token = client.create_join_token(&namespace, &service_account, &labels, ttl).await?;
@@ -87,10 +94,16 @@ impl CreateArgs {
             token.spiffe_id,
             expiry::display(token.expires_at)
         )?;
-        let Some(directory) = output_dir else { return Ok(writeln!(io::stdout(), "{}", token.token)?) };
+        let expires = Timestamp::from_seconds(token.expires_at);
+        let mut document = json!({"spiffeId": token.spiffe_id.to_string(), "expires": expires});
+        let Some(directory) = output_dir else {
+            document["token"] = json!(token.token);
+            return output.print_line(&document, token.token);
+        };
         let roots = fs::read(admin.roots()?)?;
         let file = write_files(&directory, &token.token, &roots).map_err(|error| unwritable(&directory, &error))?;
-        Ok(writeln!(io::stdout(), "{}", file.display())?)
+        document["file"] = json!(file.to_string_lossy());
+        output.print_line(&document, file.display())
     }
 }
 

@@ -25,7 +25,7 @@ async fn a_failing_command_is_a_problem_until_a_retry_succeeds() {
     fs::write(pki.path().join("unsealed"), "").unwrap();
     eventually("the new CA", || async {
         let cas = mesh.json("identity", &["rotate", "--status"]).await;
-        let active = cas.as_array()?.iter().find(|ca| ca["phase"] == "active")?;
+        let active = cas["cas"].as_array()?.iter().find(|ca| ca["phase"] == "active")?;
         active["externalRoot"].as_str()?.contains("Example Root").then_some(())
     })
     .await;

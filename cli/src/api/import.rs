@@ -25,7 +25,7 @@ use resources::{
 use serde_json::{Map, Value, json};
 
 use crate::{
-    document,
+    document::{self, MANIFEST_FORMATS, Output},
     failure::{Exit, Failure, unreadable},
 };
 
@@ -54,6 +54,9 @@ pub(crate) struct ImportArgs {
     /// Quota of each client, per day or month
     #[arg(long, value_name = "REQUESTS/PERIOD", value_parser = rate)]
     quota: Option<Rate>,
+    /// Output format [default: yaml]
+    #[arg(short, long, value_parser = Output::one_of(MANIFEST_FORMATS))]
+    output: Option<Output>,
 }
 
 impl ImportArgs {
@@ -67,7 +70,7 @@ impl ImportArgs {
         for warning in warnings {
             writeln!(io::stderr(), "warning: {}", types::printable(&warning))?;
         }
-        document::yaml(&[product], &mut io::stdout().lock())
+        self.output.unwrap_or(Output::Yaml).print(&product, &mut io::stdout().lock(), |_| Ok(()))
     }
 
     fn product(&self, text: &str, warnings: &mut Vec<String>) -> Result<Value, String> {

@@ -10,10 +10,10 @@ use std::{
 use ca::Time;
 use client::{Client, mesh::GetRequest};
 use resources::{Id, Kind, Resource, Spec, kinds::api::ApiKey};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
-    document::Output,
+    document::{Output, named_list},
     duration,
     failure::Failure,
     mesh::{AdminFlags, CREATED_BY, apply_one, delete_named, failed},
@@ -56,6 +56,8 @@ pub(crate) struct CreateArgs {
     #[arg(short, long, default_value = "default")]
     namespace: String,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -84,6 +86,8 @@ pub(crate) struct RevokeArgs {
     #[arg(short, long, default_value = "default")]
     namespace: String,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -99,7 +103,7 @@ impl Key {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { client, expires, namespace, admin } = self;
+        let Self { client, expires, namespace, output, admin } = self;
         let mesh = admin.client().await?;
         let request = GetRequest {
             kind: "apiclient".to_owned(),
@@ -116,9 +120,9 @@ impl CreateArgs {
         let resource = api_key(&key, &namespace, &client, expires.as_deref());
         apply_one(&mesh, &resource).await?;
         let name = resource.id.name;
-        let until = expires.map_or_default(|time| format!(", valid until {time}"));
+        let until = expires.as_ref().map_or_default(|time| format!(", valid until {time}"));
         writeln!(io::stderr(), "Created the key {name}{until}. It cannot be shown again.")?;
-        Ok(writeln!(io::stdout(), "{key}")?)
+        output.print_line(&json!({"name": name, "client": client, "key": key, "expires": expires}), &key)
     }
 }
 
@@ -138,7 +142,7 @@ impl ListArgs {
         let row = |key: &StoredKey| {
             vec![key.name.clone(), key.client.clone(), key.expires.as_deref().unwrap_or("never").to_owned()]
         };
-        self.output.print(&keys, &mut io::stdout().lock(), |out| {
+        self.output.print(&named_list("keys", &keys), &mut io::stdout().lock(), |out| {
             if keys.is_empty() {
                 return writeln!(io::stderr(), "No API keys found in namespace {}", self.namespace);
             }
@@ -149,7 +153,7 @@ impl ListArgs {
 
 impl RevokeArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, client, namespace, admin } = self;
+        let Self { name, client, namespace, output, admin } = self;
         if name.as_ref().is_some_and(|name| name.starts_with(PREFIX)) {
             let failure = Failure::bad_args("this is a key, not the name of one");
             return Err(failure.hint("'meshstore api key revoke --help' says how to find its name"));
@@ -162,7 +166,7 @@ impl RevokeArgs {
             }
             names.extend(keys.into_iter().map(|key| key.name));
         }
-        delete_named(admin, "apikey", &namespace, names).await
+        delete_named(admin, "apikey", &namespace, names, output).await
     }
 }
 

@@ -7,7 +7,7 @@ use client::api::{GetUsageRequest, UsageTable};
 use serde_json::Value;
 
 use crate::{
-    document::Output,
+    document::{Output, named_list},
     failure::Failure,
     mesh::{AdminFlags, failed},
     output::table,
@@ -77,7 +77,7 @@ fn print(usage: &UsageTable, output: Output, out: &mut dyn Write) -> Result<(), 
         _ => (*column, Value::from(cell.as_str())),
     };
     let object = |row: &Vec<String>| usage.columns.iter().zip(row).map(field).collect::<Value>();
-    output.print(&usage.rows.iter().map(object).collect::<Vec<_>>(), out, |out| {
+    output.print(&named_list("usage", usage.rows.iter().map(object)), out, |out| {
         if output == Output::Csv {
             return out.write_all(usage.csv().as_bytes());
         }
@@ -106,6 +106,6 @@ mod tests {
         let mut out = Vec::new();
         print(&UsageTable::new(&["operation".into(), "status".into()], &[row]), Output::Json, &mut out).unwrap();
         let printed: Value = serde_json::from_slice(&out).unwrap();
-        assert_eq!(printed, json!([{"operation": "7", "status": 200, "requests": 3}]));
+        assert_eq!(printed, json!({"usage": [{"operation": "7", "status": 200, "requests": 3}]}));
     }
 }

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde_json::json;
 use server::{
     backup::{self, Bucket, Extracted},
     bootstrap::Settings,
@@ -18,6 +19,7 @@ use crate::{
         bootstrap::{FirstMember, first_member_config, next_members},
         member_name,
     },
+    document::Output,
     etcd::snapshot::snapshot_failure,
     failure::{Failure, unreadable},
 };
@@ -59,19 +61,29 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     passphrase: PassphraseFlag,
 }
 
 impl RestoreArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         if self.dry_run {
-            return self.extract(&std::env::temp_dir()).await.map(drop);
+            let header = self.extract(&std::env::temp_dir()).await?.header;
+            let document = json!({"trustDomain": header.trust_domain, "created": header.created});
+            return self.output.print(&document, &mut io::stdout(), |_| Ok(()));
         }
         let host = self.advertise.clone().or_else(|| crate::host_address::find().map(Host::Ip));
         let host = host.ok_or_else(|| Failure::bad_args("cannot find this host's address").hint("give --advertise"))?;
         let member = member::Config { data_dir: self.data_dir.clone(), ..member::Config::default() };
         let member = first_member_config(member, self.name.clone(), &host, self.start)?;
-        let first = FirstMember { host, start: self.start, has_context: true, context: self.context.clone() };
+        let first = FirstMember {
+            host,
+            start: self.start,
+            has_context: true,
+            context: self.context.clone(),
+            output: self.output,
+        };
         first.prepare().await?;
         if fs::read_dir(&member.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let failure = Failure::bad_args(format!("data directory {} is not empty", member.data_dir.display()));

@@ -6,10 +6,12 @@ use std::{
 };
 
 use client::membership::NewMember;
+use serde_json::{Value, json};
 
 use super::{display_name, find, member_name};
 use crate::{
     connection::ConnectionFlags,
+    document::{Output, Timestamp},
     duration,
     etcd::Context,
     expiry,
@@ -30,6 +32,8 @@ pub(crate) struct AddArgs {
     /// Keep it a learner, without a vote, until 'meshstore cluster promote'
     #[arg(long)]
     learner: bool,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     token: TokenFlags,
 }
@@ -66,7 +70,7 @@ pub(crate) struct ReplaceArgs {
 
 impl AddArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.token.create(self.name, self.learner, None).await
+        self.token.create(self.name, self.learner, None, self.output).await
     }
 }
 
@@ -80,12 +84,12 @@ impl ReplaceArgs {
         };
         let lost = find(&context.client()?, &self.member).await?;
         let name = self.name.unwrap_or_else(|| display_name(&lost));
-        self.token.create(name, false, Some(lost.id)).await
+        self.token.create(name, false, Some(lost.id), super::output(&context)).await
     }
 }
 
 impl TokenFlags {
-    async fn create(self, name: String, learner: bool, replaces: Option<u64>) -> Result<(), Failure> {
+    async fn create(self, name: String, learner: bool, replaces: Option<u64>, output: Output) -> Result<(), Failure> {
         let client = self.admin.client().await?;
         let endpoint = self.advertise.map_or_else(|| self.admin.join_endpoints(), Ok)?;
         let member = NewMember { name: name.clone(), ttl: self.ttl, learner, replaces };
@@ -99,7 +103,9 @@ impl TokenFlags {
             ca_cert_hash: &created.ca_cert_hash,
             start: self.start || (self.admin.mesh_context()?.is_some() && server_unit::is_installed().await),
         };
-        Ok(writeln!(io::stdout(), "{line}")?)
+        let mut document = line.document();
+        document["expires"] = json!(Timestamp::from_seconds(created.expires_at));
+        output.print_line(&document, line)
     }
 }
 
@@ -112,4 +118,12 @@ pub(crate) struct JoinCommand<'a> {
     pub(crate) token: &'a str,
     pub(crate) ca_cert_hash: &'a str,
     pub(crate) start: bool,
+}
+
+impl JoinCommand<'_> {
+    /// The command and its parts, for a script.
+    pub(super) fn document(&self) -> Value {
+        let Self { endpoint, name, token, ca_cert_hash, .. } = self;
+        json!({"name": name, "endpoint": endpoint, "token": token, "caCertHash": ca_cert_hash, "command": self.to_string()})
+    }
 }

@@ -5,12 +5,14 @@ use crate::{
     addresses::{Host, SavedAddresses},
     context::{self, ConfigFile, ContextExport},
     credentials::CREDENTIALS,
+    document::Output,
     failure::Failure,
     logging::Logging,
     server::MemberFlags,
     server_flag::default_mesh_address,
     server_unit, token,
 };
+use serde_json::json;
 use server::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
 use std::{
     io::{self, Write},
@@ -61,6 +63,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "HOST:PORT")]
     join_endpoint: Option<String>,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     member: MemberFlags,
     #[command(flatten)]
     logging: Logging,
@@ -80,24 +84,25 @@ impl Args {
             return Box::pin(self.run_at(host)).await;
         }
         let endpoint = self.join_endpoint.clone();
+        let output = self.output;
         let settings = self.resolve()?;
         let done = bootstrap::run(&settings).await?;
         writeln!(io::stderr(), "The mesh's trust domain is {}. Its credentials:", done.trust_domain)?;
-        let mut stdout = io::stdout().lock();
-        for path in done.credentials.iter().chain(&done.tokens) {
-            writeln!(stdout, "{}", path.display())?;
-        }
-        if done.member_tokens.is_empty() {
-            return Ok(());
+        let files: Vec<_> =
+            done.credentials.iter().chain(&done.tokens).map(|path| path.display().to_string()).collect();
+        if !output.is_document() {
+            writeln!(io::stdout(), "{}", files.join("\n"))?;
         }
         let endpoint = endpoint.or_else(|| mesh_endpoint(&settings.member)).unwrap_or_default();
         let data_dir = settings.member.data_dir.display();
-        writeln!(
-            io::stderr(),
-            "\nStart this member so that others can reach it:\n  meshstore server --data-dir {data_dir} \
+        if !done.member_tokens.is_empty() {
+            writeln!(
+                io::stderr(),
+                "\nStart this member so that others can reach it:\n  meshstore server --data-dir {data_dir} \
              --listen-mesh-addr {endpoint} --initial-cluster-state existing\nThen run this on the next host (each token works once, within a day):"
-        )?;
-        print_join_commands(&done, &endpoint, false)
+            )?;
+        }
+        print_result(&done, &files, &endpoint, false, output)
     }
 
     async fn run_at(self, host: Host) -> Result<(), Failure> {
@@ -106,7 +111,8 @@ impl Args {
             let failure = Failure::bad_args("with --advertise, --join-token needs --credentials-dir");
             return Err(failure.hint("or create tokens later, by 'meshstore cluster token create'"));
         }
-        let first = FirstMember { host, start: self.start, has_context, context: self.context.clone() };
+        let first =
+            FirstMember { host, start: self.start, has_context, context: self.context.clone(), output: self.output };
         let settings = self.resolve()?;
         first.prepare().await?;
         first.create(settings).await
@@ -151,6 +157,7 @@ pub(crate) struct FirstMember {
     pub(crate) has_context: bool,
     /// The name of that context.
     pub(crate) context: Option<String>,
+    pub(crate) output: Output,
 }
 
 impl FirstMember {
@@ -198,7 +205,9 @@ impl FirstMember {
             )?;
         }
         writeln!(io::stderr(), "\nRun one of these on each of the other servers. Each works once, within a day:")?;
-        print_join_commands(&done, &self.host.mesh_address(), self.start)
+        let files = done.credentials.iter().chain(&done.tokens).filter(|_| !self.has_context);
+        let files: Vec<_> = files.map(|path| path.display().to_string()).collect();
+        print_result(&done, &files, &self.host.mesh_address(), self.start, self.output)
     }
 }
 
@@ -228,16 +237,27 @@ pub(crate) fn next_members(first: &str) -> Vec<String> {
     (2..=4).map(|number| format!("member-{number}")).filter(|name| name != first).take(2).collect()
 }
 
-fn print_join_commands(done: &BootstrapOutput, endpoint: &str, start: bool) -> Result<(), Failure> {
+/// Prints the commands with which the next members join. The document also names the `files` with credentials.
+fn print_result(
+    done: &BootstrapOutput,
+    files: &[String],
+    endpoint: &str,
+    start: bool,
+    output: Output,
+) -> Result<(), Failure> {
     let ca_cert_hash = &done.ca_cert_hash.to_string();
-    for (name, token) in &done.member_tokens {
-        writeln!(
-            io::stdout(),
-            "{}",
-            JoinCommand { endpoint, name, token: token.expose_secret(), ca_cert_hash, start }
-        )?;
-    }
-    Ok(())
+    let commands = done.member_tokens.iter().map(|(name, token)| JoinCommand {
+        endpoint,
+        name,
+        token: token.expose_secret(),
+        ca_cert_hash,
+        start,
+    });
+    let members: Vec<_> = commands.clone().map(|command| command.document()).collect();
+    output.print_lines(
+        &json!({"trustDomain": done.trust_domain.to_string(), "files": files, "members": members}),
+        commands,
+    )
 }
 
 /// The member's control plane port, on the host of its https peer URL; `None` without such a URL.

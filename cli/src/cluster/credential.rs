@@ -15,12 +15,14 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::{Client, ClientError, mesh::GetRequest};
 use rcgen::KeyPair;
 use resources::{Id, Kind, Resource, Spec, kinds::editor_grant::EditorGrant};
+use serde_json::json;
 use tls::{Credentials, Svid};
 use types::UserRole;
 
 use crate::{
     context::{ContextExport, reachable_addresses},
     credentials::{csr, split, unusable_key, write_credentials},
+    document::Output,
     duration,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, apply_one, print_warnings},
@@ -90,6 +92,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -100,7 +104,7 @@ impl Credential {
             Self::Sign(SignArgs { name, csr, ttl, admin }) => {
                 let client = admin.client().await?;
                 let chain = client.create_credential(UserRole::Administrator, &name, &csr, Some(ttl)).await?;
-                Ok(writeln!(io::stdout(), "{}", serde_json::json!(chain))?)
+                Ok(writeln!(io::stdout(), "{}", json!(chain))?)
             }
         }
     }
@@ -108,7 +112,8 @@ impl Credential {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, role, namespaces, hostnames, jwks_hosts, credentials_dir, file, data_dir, mut admin } = self;
+        let Self { name, role, namespaces, hostnames, jwks_hosts, credentials_dir, file, data_dir, output, mut admin } =
+            self;
         if role != UserRole::Editor && !namespaces.is_empty() {
             let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
             return Err(failure.hint("add --role editor"));
@@ -147,6 +152,8 @@ impl CreateArgs {
             let grant = Resource::new(Id::new(Kind::EditorGrant, namespace, &name), spec.clone());
             print_warnings(&apply_one(&client, &grant).await?)?;
         }
+        let print =
+            |files: &[String]| output.print_lines(&json!({"name": name, "role": role.name(), "files": files}), files);
         let chain = client.create_credential(role, &name, &csr(&key)?, None).await?;
         if let Some((file, (servers, endpoints))) = export {
             let (client_certificate, roots) = split(&chain)?;
@@ -168,18 +175,14 @@ impl CreateArgs {
                 io::stderr(),
                 "This file has a private key. Give it to {name}, who runs: meshstore context import {file}"
             )?;
-            return Ok(writeln!(io::stdout(), "{file}")?);
+            return print(&[file.to_string()]);
         }
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o755)
             .create(&directory)
             .map_err(|error| unwritable(&directory, &error))?;
-        let mut stdout = io::stdout().lock();
-        for path in write_credentials(&directory, &key, &chain)? {
-            writeln!(stdout, "{}", path.display())?;
-        }
-        Ok(())
+        print(&write_credentials(&directory, &key, &chain)?.map(|path| path.display().to_string()))
     }
 }
 

@@ -1,18 +1,16 @@
 //! `cluster join`: joins a cluster with a join token, and creates the data directory.
 
-use std::{
-    io::{self, Write},
-    net::ToSocketAddrs,
-    path::PathBuf,
-};
+use std::{io, net::ToSocketAddrs, path::PathBuf};
 
 use client::{Client, ClientError, Config, membership::JoinRequest};
+use serde_json::json;
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount};
 
 use super::member_name;
 use crate::{
     addresses::{Host, SavedAddresses},
+    document::Output,
     failure::Failure,
     logging::Logging,
     password::Secret,
@@ -52,6 +50,8 @@ pub(crate) struct JoinArgs {
     /// URLs where other members reach this one [default: --advertise, port 2380]
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = "ETCD_INITIAL_ADVERTISE_PEER_URLS")]
     initial_advertise_peer_urls: Option<Vec<String>>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     logging: Logging,
 }
@@ -101,7 +101,9 @@ impl JoinArgs {
         } else {
             "is promoted to a voter when it has caught up"
         };
-        writeln!(io::stdout(), "{name} is member {} of cluster {}; it {role}", joined.member, joined.cluster)?;
+        let [id, cluster] = [joined.member.to_string(), joined.cluster.to_string()];
+        let document = json!({"name": name, "id": id, "cluster": cluster, "learner": response.learner});
+        self.output.print_line(&document, format!("{name} is member {id} of cluster {cluster}; it {role}"))?;
         if self.start {
             server_unit::start(&host, self.ca_cert_hash, response.learner).await
         } else {

@@ -6,8 +6,9 @@ use resources::{Id, Kind, Resource, Spec, kinds::service_export::ServiceExport};
 
 use super::status::no_gateway;
 use crate::{
+    document::Output,
     failure::Failure,
-    mesh::{AdminFlags, apply_and_print, delete_one, failed},
+    mesh::{AdminFlags, apply_and_print, delete_named, failed},
 };
 
 /// Lets the workloads of peers call a service; replaces its earlier export
@@ -28,6 +29,8 @@ pub(crate) struct ExportArgs {
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -37,7 +40,7 @@ impl ExportArgs {
         let spec = Spec::ServiceExport(ServiceExport { to: self.to, merge: self.merge });
         let export = Resource::new(Id::new(Kind::ServiceExport, namespace, name), spec);
         let client = self.admin.client().await?;
-        apply_and_print(&client, &export).await?;
+        apply_and_print(&client, &export, self.output).await?;
         if client.federation_peers().await.map_err(failed)?.gateways.is_empty() {
             writeln!(io::stderr(), "warning: {}", no_gateway())?;
         }
@@ -53,13 +56,15 @@ pub(crate) struct UnexportArgs {
     #[arg(value_name = "[NAMESPACE/]SERVICE")]
     service: String,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl UnexportArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (namespace, name) = namespace_and_name(&self.service);
-        delete_one(self.admin, Kind::ServiceExport.name(), namespace, name).await
+        delete_named(self.admin, Kind::ServiceExport.name(), namespace, vec![name.to_owned()], self.output).await
     }
 }
 

@@ -15,10 +15,11 @@ use resources::{
     Id, Kind, Resource, Spec,
     kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE},
 };
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::{
-    document::{Output, manifest},
+    document::{MANIFEST_FORMATS, Output, manifest},
     duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, failed},
@@ -67,6 +68,8 @@ pub(crate) struct GenerateTokenArgs {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
     ttl: Duration,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
     own: AdvertisedAddresses,
@@ -86,7 +89,7 @@ impl GenerateTokenArgs {
             "In the cluster {}, run 'meshstore federation join' with this secret token:",
             self.name
         )?;
-        Ok(writeln!(io::stdout(), "{token}")?)
+        self.output.print_line(&json!({"name": self.name, "token": token}), &token)
     }
 }
 
@@ -100,6 +103,8 @@ pub(crate) struct JoinArgs {
     /// trust domain]
     #[arg(long)]
     name: Option<String>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -116,21 +121,21 @@ impl JoinArgs {
         let request = JoinRequest { token, name: self.name.unwrap_or_default(), own, trust_domain };
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
-        writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
+        writeln!(self.output.progress(), "Joined {name}, whose trust domain is {trust_domain}.")?;
         // The other side acknowledges our roots only if it reaches our servers, too.
         if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
             let hint = "Does it reach this cluster's control plane port? 'meshstore federation status' shows it there.";
             writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;
         }
-        writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
         let peers = client.federation_peers().await.map_err(failed)?.peers;
-        match peers.iter().find(|peer| peer.name == name && !peer.exports.is_empty()) {
-            Some(peer) => writeln!(io::stdout(), "It may call {}.", peer.exports.join(", "))?,
-            None => {
-                writeln!(io::stdout(), "It may call nothing yet: 'meshstore federation export SERVICE' allows that.")?;
-            }
-        }
-        Ok(())
+        let exports = peers.into_iter().find(|peer| peer.name == name).map_or_default(|peer| peer.exports);
+        let callable = if exports.is_empty() {
+            "nothing yet: 'meshstore federation export SERVICE' allows that".to_owned()
+        } else {
+            exports.join(", ")
+        };
+        let text = format!("What it exports is SERVICE.NAMESPACE.{name}.mesh here.\nIt may call {callable}.");
+        self.output.print_line(&json!({"name": name, "trustDomain": trust_domain, "exports": exports}), text)
     }
 }
 
@@ -149,7 +154,7 @@ pub(crate) struct ManifestArgs {
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     trust_resets: u32,
     /// Output format
-    #[arg(short, long, default_value = "yaml", value_parser = Output::one_of(&[("yaml", Output::Yaml), ("json", Output::Json)]))]
+    #[arg(short, long, default_value = "yaml", value_parser = Output::one_of(MANIFEST_FORMATS))]
     output: Output,
     #[command(flatten)]
     own: AdvertisedAddresses,
@@ -210,13 +215,15 @@ pub(crate) struct RemoveArgs {
     /// Name of the peer
     name: String,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl RemoveArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         self.admin.client().await?.federation_remove(&self.name).await.map_err(failed)?;
-        Ok(writeln!(io::stdout(), "Removed {}.", self.name)?)
+        self.output.print_line(&json!({"name": self.name}), format!("Removed {}.", self.name))
     }
 }
 
@@ -227,6 +234,8 @@ pub(crate) struct VerifyArgs {
     /// The certificate, followed by its issuing certificate, PEM
     certificate: PathBuf,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -236,7 +245,8 @@ impl VerifyArgs {
         let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
         let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
         let VerifyResponse { peer, spiffe_id, leaf_index, ca_log_size } = verified;
-        writeln!(io::stdout(), "valid      {spiffe_id}")?;
-        Ok(writeln!(io::stdout(), "recorded   entry {leaf_index} of the CA log of {peer}, which has {ca_log_size}")?)
+        let document = json!({"spiffeId": spiffe_id, "peer": peer, "leafIndex": leaf_index, "treeSize": ca_log_size});
+        let recorded = format!("recorded   entry {leaf_index} of the CA log of {peer}, which has {ca_log_size}");
+        self.output.print_lines(&document, [format!("valid      {spiffe_id}"), recorded])
     }
 }

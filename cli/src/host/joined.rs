@@ -14,7 +14,10 @@ use tls::Credentials;
 use types::ServiceAccount;
 
 use super::{HostBootstrap, HostToken, PREFIX, hosts};
-use crate::failure::{Failure, unreadable, unwritable};
+use crate::{
+    document::Output,
+    failure::{Failure, unreadable, unwritable},
+};
 
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
@@ -30,6 +33,8 @@ pub(crate) struct JoinArgs {
     #[arg(env = "MESHSTORE_HOST_TOKEN", hide_env_values = true)]
     token: crate::password::Secret,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     dir: HostDir,
 }
 
@@ -40,6 +45,8 @@ pub(crate) struct JoinArgs {
 #[command(after_help = "Example:
   meshstore host renew")]
 pub(crate) struct RenewArgs {
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     dir: HostDir,
 }
@@ -73,12 +80,11 @@ impl JoinArgs {
         let file = dir.join(FILE);
         tls::write_private(&file, json!(bootstrap).to_string().as_bytes())
             .map_err(|error| unwritable(&file, &error))?;
-        writeln!(
-            io::stdout(),
-            "{} has joined the mesh {trust_domain}; its identity is in {}",
-            bootstrap.host,
-            dir.display()
-        )?;
+        let name = bootstrap.host;
+        let document =
+            json!({"name": name, "trustDomain": trust_domain.to_string(), "directory": dir.to_string_lossy()});
+        let text = format!("{name} has joined the mesh {trust_domain}; its identity is in {}", dir.display());
+        self.output.print_line(&document, text)?;
         Ok(writeln!(io::stderr(), "Start a workload with: meshstore run --service NAME --port PORT -- PROGRAM")?)
     }
 }
@@ -90,7 +96,9 @@ impl RenewArgs {
         let host = self.dir.joined().await?.ok_or_else(not_joined)?;
         let hint = format!("if 'meshstore host list' shows this host as locked out, {ADD_HINT}");
         proxy::renew_host(&host.config, None).await.map_err(|error| Failure::error(error).hint(hint))?;
-        Ok(writeln!(io::stdout(), "the certificate and trust bundle of {} are renewed", host.config.service_account)?)
+        let name = host.config.service_account.as_str();
+        self.output
+            .print_line(&json!({"name": name}), format!("the certificate and trust bundle of {name} are renewed"))
     }
 }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::federation::{await_acknowledgements, fail_if_lagging, has_peers};
 use crate::{
-    document::{Output, named_list},
+    document::{Output, Timestamp, named_list},
     expiry,
     failure::Failure,
     mesh::{AdminFlags, failed},
@@ -81,21 +81,18 @@ struct HostDocument<'a> {
     state: HostState,
     service_accounts: &'a [String],
     workloads: &'a [String],
-    expires: Option<String>,
+    expires: Timestamp,
 }
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let hosts = self.admin.reader().await?.list_hosts().await.map_err(failed)?;
-        let documents = hosts.iter().map(|host| {
-            let expires = u64::try_from(host.expires_at).ok().filter(|at| *at > 0).and_then(ca::Time::new);
-            HostDocument {
-                name: &host.name,
-                state: state(host),
-                service_accounts: &host.service_accounts,
-                workloads: &host.workloads,
-                expires: expires.map(ca::Time::rfc3339),
-            }
+        let documents = hosts.iter().map(|host| HostDocument {
+            name: &host.name,
+            state: state(host),
+            service_accounts: &host.service_accounts,
+            workloads: &host.workloads,
+            expires: Timestamp::from_seconds(host.expires_at),
         });
         let row = |host: &JoinedHost| {
             vec![
@@ -160,9 +157,7 @@ impl DrainArgs {
         let Self { host, output, admin } = self;
         let workloads = admin.client().await?.drain_host(&host).await.map_err(failed)?;
         let document = DrainResult { name: &host, drained: true, deregistered: Some(&workloads) };
-        output.print(&document, &mut io::stdout().lock(), |out| {
-            writeln!(out, "host {host} drained; workloads deregistered: {}", workloads.len())
-        })
+        output.print_line(&document, format!("host {host} drained; workloads deregistered: {}", workloads.len()))
     }
 }
 
@@ -171,9 +166,7 @@ impl UncordonArgs {
         let Self { host, output, admin } = self;
         admin.client().await?.uncordon_host(&host).await.map_err(failed)?;
         let document = DrainResult { name: &host, drained: false, deregistered: None };
-        output.print(&document, &mut io::stdout().lock(), |out| {
-            writeln!(out, "host {host} uncordoned; its workloads register within 10 seconds")
-        })
+        output.print_line(&document, format!("host {host} uncordoned; its workloads register within 10 seconds"))
     }
 }
 
@@ -198,14 +191,11 @@ impl RemoveArgs {
             deleted_grants: removed.grants,
             deregistered: &removed.workloads,
         };
-        output.print(&document, &mut io::stdout().lock(), |out| {
-            let certificates = removed.certificates;
-            let workloads = removed.workloads.len();
-            writeln!(
-                out,
-                "host {host} removed; certificates revoked: {certificates}, workloads deregistered: {workloads}"
-            )
-        })?;
+        let certificates = removed.certificates;
+        let workloads = removed.workloads.len();
+        let text =
+            format!("host {host} removed; certificates revoked: {certificates}, workloads deregistered: {workloads}");
+        output.print_line(&document, text)?;
         if has_peers(&client).await? {
             fail_if_lagging(&await_acknowledgements(&client, None).await?)?;
         }

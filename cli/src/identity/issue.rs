@@ -13,11 +13,13 @@ use std::{
 
 use client::{Client, identity::IssueCertificateRequest};
 use rcgen::KeyPair;
+use serde_json::json;
 use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount};
 use zeroize::Zeroizing;
 
 use crate::{
     credentials::{csr, split, unusable_key},
+    document::{Output, Timestamp},
     duration, expiry,
     failure::{Failure, unwritable},
     identity::show,
@@ -43,6 +45,8 @@ pub(crate) struct IssueArgs {
     /// Lifetime of the certificate [default: that of workloads' certificates]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -76,7 +80,9 @@ impl IssueArgs {
         tls::write_public(&roots, root.as_bytes()).map_err(|error| unwritable(&roots, &error))?;
         tls::write_public(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))?;
         writeln!(io::stderr(), "{}, valid until {}:", issued.spiffe_id, expiry::display(issued.expires_at))?;
-        [certificate, key_file, roots].iter().try_for_each(|path| Ok(writeln!(io::stdout(), "{}", path.display())?))
+        let files = [certificate, key_file, roots].map(|path| path.display().to_string());
+        let expires = Timestamp::from_seconds(issued.expires_at);
+        self.output.print_lines(&json!({"spiffeId": issued.spiffe_id, "expires": expires, "files": files}), &files)
     }
 }
 

@@ -1,13 +1,11 @@
 //! `identity csr`, and the flags by which `identity rotate` reads a plugged-in CA.
 
-use std::{
-    io::{self, Write},
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use client::ca::PlugInCaRequest;
+use serde_json::json;
 
-use crate::{
+use crate::{document::{Output}, 
     failure::Failure,
     mesh::{AdminFlags, failed},
 };
@@ -22,13 +20,15 @@ use crate::{
   meshstore identity rotate --cert-chain mesh.pem --root-cert root.pem")]
 pub(crate) struct CsrArgs {
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl CsrArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let csr = self.admin.client().await?.create_ca_csr().await.map_err(failed)?;
-        Ok(write!(io::stdout(), "{csr}")?)
+        self.output.print_line(&json!({"csr": csr}), csr.trim_end())
     }
 }
 

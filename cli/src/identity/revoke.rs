@@ -1,16 +1,14 @@
 //! `identity revoke`: revokes certificates before they expire.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::Path,
-};
+use std::{fs, io::Write, path::Path};
 
 use ca::{JoinToken, TokenId};
 use client::ca::RevocationTarget;
+use serde_json::json;
 
 use super::revocation_warnings;
 use crate::{
+    document::Output,
     failure::Failure,
     federation::{await_acknowledgements, fail_if_lagging, has_peers},
     mesh::{AdminFlags, failed},
@@ -51,12 +49,14 @@ pub(crate) struct RevokeArgs {
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl RevokeArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { identity, serial, key, token, reason, admin } = self;
+        let Self { identity, serial, key, token, reason, output, admin } = self;
         let by_bytes = serial.map(|serial| RevocationTarget::Serial(serial.to_vec().into()));
         let by_bytes = by_bytes.or(key.map(|hash| RevocationTarget::Key(hash.to_vec().into())));
         let by_bytes = by_bytes.or(token.map(|id| RevocationTarget::Token(id.to_string())));
@@ -73,9 +73,10 @@ impl RevokeArgs {
             revocation_warnings::warn_of_grants(&client, service_account).await?;
             revocation_warnings::warn_of_editor_grants(&client, service_account).await?;
         }
-        let mut out = io::stdout().lock();
-        writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
+        let document = json!({"revokedCertificates": revoked.certificates, "revokedTokens": revoked.tokens});
+        output.print_line(&document, format!("Revoked: {}", count(revoked.certificates, revoked.tokens)))?;
         fail_if_lagging(&lagging?)?;
+        let mut out = output.progress();
         writeln!(out, "Connected proxies and members reject them within a second.")?;
         let service_account = service_account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
         // Users and hosts do not join by a workload's token.

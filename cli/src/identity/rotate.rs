@@ -11,11 +11,12 @@ use client::{
     ca::{CaPhase, RotationStep, TrustedCa},
 };
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::plugged_in::CaFiles;
 use crate::{
-    document::Output,
+    document::{Output, Timestamp, named_list},
     failure::Failure,
     mesh::{AdminFlags, failed},
     output::{cell::timestamp, table::columns},
@@ -66,8 +67,7 @@ pub(crate) struct RotateArgs {
     /// For how many seconds to follow the rotation, which continues without this command
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     follow: u64,
-    /// Output format of --status
-    #[arg(short, long, value_enum, default_value_t = Output::Table, requires = "status")]
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -79,12 +79,16 @@ pub(crate) struct RotateArgs {
   meshstore identity renew")]
 pub(crate) struct RenewArgs {
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl RenewArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        renew(&self.admin.client().await?, &self.admin).await.map(drop)
+        renew(&self.admin.client().await?, &self.admin, self.output).await?;
+        let expires = self.admin.credentials()?.svid().map_or(0, |svid| types::unix_seconds(svid.validity().not_after));
+        self.output.print(&json!({"expires": Timestamp::from_seconds(expires)}), &mut io::stdout(), |_| Ok(()))
     }
 }
 
@@ -102,13 +106,16 @@ impl RotateArgs {
         };
         if self.remove_now {
             // Afterwards no server would accept a certificate of the removed CA.
-            client = renew(&client, &self.admin).await?;
+            client = renew(&client, &self.admin, self.output).await?;
             if let Some(holders) = locked_out(&client.trusted_cas().await.map_err(failed)?) {
                 if !self.force {
                     let failure = Failure::error(format!("removing the old CA would lock out: {holders}"));
                     return Err(failure.hint(format!("{RENEW_HINT}; or add --force")));
                 }
-                writeln!(io::stdout(), "These are locked out, and need a new join token or credential: {holders}")?;
+                writeln!(
+                    self.output.progress(),
+                    "These are locked out, and need a new join token or credential: {holders}"
+                )?;
             }
         }
         let started = match plugged_in {
@@ -116,22 +123,28 @@ impl RotateArgs {
             None => client.rotate_ca(step, self.self_signed).await,
         };
         started.map_err(failed)?;
-        follow(client, &self.admin, Duration::from_secs(self.follow)).await
+        let all = follow(client, &self.admin, Duration::from_secs(self.follow), self.output).await?;
+        self.output.print(&named_list("cas", all.iter().map(document)), &mut io::stdout(), |_| Ok(()))
     }
 }
 
 /// Moves the caller's own credentials to the active CA. Returns a client with them.
-async fn renew(client: &Client, admin: &AdminFlags) -> Result<Client, Failure> {
+async fn renew(client: &Client, admin: &AdminFlags, output: Output) -> Result<Client, Failure> {
     let renewed = admin.renewed_client(client).await?;
-    writeln!(io::stdout(), "your own certificate and ca.crt are renewed")?;
+    writeln!(output.progress(), "your own certificate and ca.crt are renewed")?;
     Ok(renewed)
 }
 
-/// Prints each step, until there is a single CA.
-async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Result<(), Failure> {
+/// Prints each step, until there is a single CA. Returns the CAs as they are then.
+async fn follow(
+    mut client: Client,
+    admin: &AdminFlags,
+    timeout: Duration,
+    output: Output,
+) -> Result<Vec<TrustedCa>, Failure> {
     let deadline = Instant::now() + timeout;
     let mut known = BTreeMap::new();
-    let mut out = io::stdout();
+    let mut out = output.progress();
     loop {
         let all = client.trusted_cas().await.map_err(failed)?;
         let removed: Vec<String> = known.keys().filter(|key| all.iter().all(|one| one.key != **key)).cloned().collect();
@@ -149,13 +162,13 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
             }
         }
         if is_superseded {
-            client = renew(&client, admin).await?;
+            client = renew(&client, admin, output).await?;
         }
         if all.len() == 1 {
             if admin.renewed_client(&client).await.is_err() {
                 writeln!(out, "Your ca.crt still has the removed root: run 'meshstore identity renew'")?;
             }
-            return Ok(());
+            return Ok(all);
         }
         let follow_until = ca::Time::now().saturating_add(deadline.saturating_duration_since(Instant::now())).to_wire();
         if Instant::now() >= deadline || all.iter().any(|one| one.bundle_refresh_until > follow_until) {
@@ -166,7 +179,7 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
             }
             print_next_steps(&all, &mut out)?;
             writeln!(out, "The rotation continues automatically. See it with 'meshstore identity rotate --status'")?;
-            return Ok(());
+            return Ok(all);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -199,7 +212,7 @@ fn locked_out(all: &[TrustedCa]) -> Option<String> {
 }
 
 fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&all.iter().map(document).collect::<Vec<_>>(), out, |out| {
+    output.print(&named_list("cas", all.iter().map(document)), out, |out| {
         let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
         let rows = all.iter().map(|one| {
             let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };
@@ -223,26 +236,26 @@ fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), F
 struct CaDocument<'a> {
     key: &'a str,
     phase: &'static str,
-    since: String,
-    not_after: String,
+    since: Timestamp,
+    not_after: Timestamp,
     waits_for: &'a [String],
     waits_for_total: i64,
     external_root: Option<&'a String>,
     locks_out: &'a [String],
-    bundle_refresh_until: Option<String>,
+    bundle_refresh_until: Timestamp,
 }
 
 fn document(one: &TrustedCa) -> CaDocument<'_> {
     CaDocument {
         key: &one.key,
         phase: phase(one.phase()),
-        since: timestamp(one.since),
-        not_after: timestamp(one.not_after),
+        since: Timestamp::from_seconds(one.since),
+        not_after: Timestamp::from_seconds(one.not_after),
         waits_for: &one.waits_for,
         waits_for_total: one.waits_for_total,
         external_root: Some(&one.external_root).filter(|subject| !subject.is_empty()),
         locks_out: &one.locks_out,
-        bundle_refresh_until: (one.bundle_refresh_until > 0).then(|| timestamp(one.bundle_refresh_until)),
+        bundle_refresh_until: Timestamp::from_seconds(one.bundle_refresh_until),
     }
 }
 

@@ -14,6 +14,7 @@ use ca::{
     proof::{SignedTreeHead, verify_consistency, verify_entry, verify_inclusion},
 };
 use client::identity::ProveRequest;
+use serde_json::json;
 use tls::TrustBundle;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
@@ -23,6 +24,7 @@ use super::{
     show,
 };
 use crate::{
+    document::Output,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, failed},
 };
@@ -51,6 +53,8 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "proof")]
     save_proof: Option<PathBuf>,
     #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
     admin: AdminFlags,
 }
 
@@ -73,20 +77,28 @@ impl VerifyArgs {
             None => self.fetch_proof(&chain, earlier.as_ref()).await?,
         };
         let id = roots.verify_chain(&chain, SystemTime::now()).map_err(Failure::error)?;
-        writeln!(io::stdout(), "valid      {id}")?;
+        let mut out = self.output.progress();
+        writeln!(out, "valid      {id}")?;
         let head = verify_proof(&proof, &chain[0], &roots)?;
+        writeln!(out, "recorded   {}", proof.summary())?;
         if let Some(path) = &self.save_proof {
             save(&proof, path)?;
         }
-        let Some(earlier) = earlier else { return Ok(()) };
-        if self.proof.is_some() && earlier.head.size != head.head.size {
-            let failure = Failure::bad_args("--proof and --tree-head have different tree sizes");
-            return Err(failure.hint("leave --proof out: the server can supply a consistency proof"));
+        if let Some(earlier) = &earlier {
+            if self.proof.is_some() && earlier.head.size != head.head.size {
+                let failure = Failure::bad_args("--proof and --tree-head have different tree sizes");
+                return Err(failure.hint("leave --proof out: the server can supply a consistency proof"));
+            }
+            verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;
+            writeln!(out, "unchanged  the first {} entries, since {}", earlier.head.size, timestamp(earlier))?;
         }
-        verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;
-        let size = earlier.head.size;
-        let time = timestamp(&earlier);
-        Ok(writeln!(io::stdout(), "unchanged  the first {size} entries, since {time}")?)
+        let document = json!({
+            "spiffeId": id.to_string(),
+            "leafIndex": proof.inclusion.map(|inclusion| inclusion.leaf_index),
+            "treeSize": head.head.size,
+            "unchangedEntries": earlier.map(|earlier| earlier.head.size),
+        });
+        self.output.print(&document, &mut io::stdout(), |_| Ok(()))
     }
 
     fn read_proof(&self, proof: &Path) -> Result<Proofs, Failure> {
@@ -117,7 +129,7 @@ impl VerifyArgs {
     }
 }
 
-/// Checks the proof, and prints what it proves. `certificate`: DER.
+/// Checks the proof, and returns its tree head. `certificate`: DER.
 pub(super) fn verify_proof(
     proof: &ProofFile,
     certificate: &[u8],
@@ -131,7 +143,6 @@ pub(super) fn verify_proof(
     verify_entry(&inclusion.leaf_input.0, certificate).map_err(Failure::error)?;
     verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &inclusion.path()?)
         .map_err(Failure::error)?;
-    writeln!(io::stdout(), "recorded   {}", proof.summary())?;
     Ok(head)
 }
 

@@ -105,7 +105,8 @@ fn suppresses(rule: &str, message: &Message) -> bool {
 }
 
 fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&messages.iter().map(document).collect::<Vec<_>>(), out, |out| {
+    // The format is that of `istioctl analyze`.
+    output.print_in_foreign_format(&messages.iter().map(document).collect::<Vec<_>>(), out, |out| {
         if messages.is_empty() {
             return writeln!(out, "No problems found");
         }

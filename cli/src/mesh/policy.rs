@@ -6,9 +6,14 @@ use std::{
 };
 
 use client::explain::SuggestRequest;
+use serde_json::Value;
 
 use super::{AdminFlags, failed, plan::seconds};
-use crate::{duration, failure::Failure};
+use crate::{
+    document::{MANIFEST_FORMATS, Output, ResourceList, pretty},
+    duration,
+    failure::Failure,
+};
 
 /// Helps to write authorization policies
 #[derive(Debug, clap::Subcommand)]
@@ -37,13 +42,16 @@ pub(crate) struct SuggestArgs {
     /// Print policies even if calls of the time window were not recorded
     #[arg(long)]
     allow_gaps: bool,
+    /// Output format
+    #[arg(short, long, default_value = "yaml", value_parser = Output::one_of(MANIFEST_FORMATS))]
+    output: Output,
     #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl Policy {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self::Suggest(SuggestArgs { service, namespace, since, paths, allow_gaps, admin }) = self;
+        let Self::Suggest(SuggestArgs { service, namespace, since, paths, allow_gaps, output, admin }) = self;
         let (namespace, service) = match service.as_deref() {
             Some(name) => name.split_once('/').unwrap_or((namespace.as_deref().unwrap_or("default"), name)),
             None => (namespace.as_deref().unwrap_or_default(), ""),
@@ -56,6 +64,14 @@ impl Policy {
             allow_gaps,
         };
         let yaml = admin.reader().await?.mesh_suggest_policies(request).await.map_err(failed)?;
-        Ok(io::stdout().lock().write_all(yaml.as_bytes())?)
+        if output == Output::Yaml {
+            return Ok(io::stdout().lock().write_all(yaml.as_bytes())?);
+        }
+        // The comments include warnings, and JSON has no place for them.
+        for comment in yaml.lines().filter(|line| line.trim_start().starts_with('#')) {
+            writeln!(io::stderr(), "{}", comment.trim_start())?;
+        }
+        let policies: Vec<Value> = serde_saphyr::from_multiple(&yaml).map_err(Failure::error)?;
+        pretty(&ResourceList::new(&policies), &mut io::stdout().lock())
     }
 }

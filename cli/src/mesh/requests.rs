@@ -6,13 +6,19 @@ use std::{
 };
 
 use client::mesh::{AccessLogEntry, RecordedRequestsRequest, TraceSpan};
+use serde_json::json;
 use types::printable;
 
 use super::{
     AdminFlags, failed,
     tap::{FilterFlags, document, line, millis},
 };
-use crate::{document::Output, duration, failure::Failure, output::table};
+use crate::{
+    document::{Output, Timestamp, named_list},
+    duration,
+    failure::Failure,
+    output::table,
+};
 
 /// The width of a waterfall, in characters.
 const WIDTH: u64 = 40;
@@ -58,7 +64,7 @@ impl RequestsArgs {
         };
         let requests = client.mesh_requests(query).await.map_err(failed)?;
         let print = |out: &mut dyn Write| print_requests(&requests, self.output == Output::Wide, out);
-        self.output.print(&requests.iter().map(document).collect::<Vec<_>>(), &mut io::stdout(), print)
+        self.output.print(&named_list("requests", requests.iter().map(document)), &mut io::stdout(), print)
     }
 }
 
@@ -98,8 +104,13 @@ impl TraceArgs {
             let hint = "it was not sampled, or is too old; a Telemetry resource turns on tracing";
             return Err(Failure::error(format!("the control plane has no span of the trace {}", self.id)).hint(hint));
         }
-        let document = dashboard::TraceSpan::of_trace(spans.clone());
-        self.output.print(&document, &mut io::stdout(), |out| waterfall(&spans, out))
+        let documents =
+            dashboard::TraceSpan::of_trace(spans.clone()).into_iter().zip(&spans).map(|(document, span)| {
+                let mut document = json!(document);
+                document["time"] = json!(Timestamp::from_micros(span.start));
+                document
+            });
+        self.output.print(&named_list("spans", documents), &mut io::stdout(), |out| waterfall(&spans, out))
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod status;
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use client::{
     Client,
@@ -121,7 +121,7 @@ impl ActionArgs {
             UpdateRolloutRequest { namespace, name, action: action.into(), message: message.unwrap_or_default() };
         let response = client.mesh_update_rollout(request).await.map_err(failed)?;
         let document = ActionResult { revision: response.revision, message: &response.summary };
-        output.print(&document, &mut io::stdout().lock(), |out| writeln!(out, "{}", printable(&response.summary)))
+        output.print_line(&document, printable(&response.summary))
     }
 
     fn request(&self) -> RolloutsRequest {
@@ -151,7 +151,7 @@ impl StartArgs {
             return result.print(output);
         }
         let revision = result.revision;
-        if matches!(output, Output::Table | Output::Wide) {
+        if !output.is_document() {
             result.print(output)?;
         }
         status::wait_for_completion(&client, self.common.request(), revision, self.timeout, output).await

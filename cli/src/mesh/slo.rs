@@ -5,13 +5,17 @@ use std::io::{self, Write};
 use client::mesh::ObjectiveState;
 
 use super::{AdminFlags, failed};
-use crate::{document::Output, failure::Failure, output::table};
+use crate::{
+    document::{Output, named_list},
+    failure::Failure,
+    output::table,
+};
 
 /// Shows the SLOs of services, and what is left of their error budgets
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh slo
-  meshstore mesh slo -o json | jq '.[] | select(.state != \"ok\")'
+  meshstore mesh slo -o json | jq '.objectives[] | select(.state != \"ok\")'
 
 The error budget is what may fail in the SLO's window. At a burn rate of 1 it lasts exactly for the window.")]
 pub(crate) struct SloArgs {
@@ -29,8 +33,8 @@ impl SloArgs {
 }
 
 fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    let documents: Vec<_> = objectives.iter().cloned().map(dashboard::Objective::from).collect();
-    output.print(&documents, out, |out| {
+    let documents = objectives.iter().cloned().map(dashboard::Objective::from);
+    output.print(&named_list("objectives", documents), out, |out| {
         if objectives.is_empty() {
             return writeln!(
                 out,

@@ -11,7 +11,7 @@ use super::{
     peer_names::{NO_PROXY, NO_SERVICE},
 };
 use crate::{
-    document::{Output, json_line, yaml},
+    document::{Output, Timestamp, json_line, yaml},
     failure::Failure,
 };
 
@@ -154,7 +154,7 @@ fn peer(peer: Option<&TrafficPeer>, unknown: &str) -> String {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct RequestDocument<'a> {
-    time: i64,
+    time: Timestamp,
     source: PeerDocument,
     destination: PeerDocument,
     mutual_tls: bool,
@@ -198,7 +198,7 @@ pub(super) fn document(request: &AccessLogEntry) -> RequestDocument<'_> {
         PeerDocument { namespace, service_account, app, version, service, workload, cluster }
     };
     RequestDocument {
-        time: request.time,
+        time: Timestamp::from_micros(request.time),
         source: side(request.source.as_ref()),
         destination: side(request.destination.as_ref()),
         mutual_tls: request.mutual_tls,

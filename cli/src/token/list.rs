@@ -10,7 +10,7 @@ use client::{Client, identity::JoinTokenInfo};
 use serde::Serialize;
 
 use crate::{
-    document::{Output, named_list},
+    document::{Output, Timestamp, named_list},
     failure::Failure,
     mesh::{AdminFlags, failed},
     output::{cell, table},
@@ -53,7 +53,7 @@ struct TokenDocument<'a> {
     id: &'a str,
     spiffe_id: &'a str,
     labels: BTreeMap<&'a String, &'a String>,
-    expires: String,
+    expires: Timestamp,
 }
 
 fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
@@ -61,7 +61,7 @@ fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Writ
         id: &one.id,
         spiffe_id: &one.spiffe_id,
         labels: one.labels.iter().collect(),
-        expires: cell::timestamp(one.expires_at),
+        expires: Timestamp::from_seconds(one.expires_at),
     });
     output.print(&named_list("tokens", documents), out, |out| {
         if tokens.is_empty() {

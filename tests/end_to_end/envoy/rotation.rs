@@ -110,10 +110,9 @@ async fn no_request_fails_during_a_ca_rotation() {
 
     let load = Load::start(&gateways);
     let list_cas = async || -> Vec<(String, String)> {
-        let listed = mesh.command("identity", &["rotate", "--status", "-o", "json"]).await.unwrap();
-        let listed: Vec<Value> = serde_json::from_str(&listed).unwrap();
+        let status = mesh.json("identity", &["rotate", "--status"]).await;
         let text = |one: &Value, name| one[name].as_str().unwrap().to_owned();
-        listed.iter().map(|one| (text(one, "key"), text(one, "phase"))).collect()
+        status["cas"].as_array().unwrap().iter().map(|one| (text(one, "key"), text(one, "phase"))).collect()
     };
     let before = list_cas().await;
     let first = format!("--cacerts={}", cacerts(&mesh, "first").await);

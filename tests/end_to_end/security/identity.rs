@@ -380,7 +380,7 @@ async fn a_rotation_renews_busy_hosts_and_names_those_that_it_would_lock_out() {
     eventually("the busy host has renewed", || async {
         let cas = mesh.json("identity", &["rotate", "--status"]).await;
         let idle = serde_json::json!(["host idle", "host off", "user admin-alice"]);
-        cas.as_array()?.iter().any(|ca| ca["locksOut"] == idle).then_some(())
+        cas["cas"].as_array()?.iter().any(|ca| ca["locksOut"] == idle).then_some(())
     })
     .await;
 

@@ -87,7 +87,7 @@ async fn traffic_metrics_and_slos_survive_a_restart_and_the_loss_of_their_member
             assert_eq!(eventually("the graph", || requests(cluster, at, since)).await, REQUESTS, "{since} at {at}");
         }
         eventually("all requests in the SLO", || async {
-            let slo = json(cluster, at, &["slo"]).await?.get(0)?.clone();
+            let slo = json(cluster, at, &["slo"]).await?["objectives"].get(0)?.clone();
             (slo["requests"] == REQUESTS && slo["state"] == "fast burn").then_some(())
         })
         .await;
@@ -121,7 +121,7 @@ async fn json(cluster: &Cluster, at: usize, args: &[&str]) -> Option<Value> {
 }
 
 async fn slo(cluster: &Cluster, at: usize) -> Option<()> {
-    let all = json(cluster, at, &["slo"]).await?;
+    let all = json(cluster, at, &["slo"]).await?["objectives"].take();
     (all[0]["name"] == "orders" && all[0]["state"] == "no traffic").then_some(())
 }
 

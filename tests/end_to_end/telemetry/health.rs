@@ -197,7 +197,7 @@ async fn retries_and_hung_requests_are_counted() {
     assert!((1100.0 * 0.95..actual * 1.05).contains(&p99), "{p99} ms for {actual} ms");
     let paths = api(&mesh, "requests?slowest=true").await.to_string();
     assert!(paths.contains("/slow") && !paths.contains("4111"), "{paths}");
-    assert!(cli(&mesh, "requests pay --slowest").await[0]["durationMs"].as_f64() >= Some(1100.0));
+    assert!(cli(&mesh, "requests pay --slowest").await["requests"][0]["durationMs"].as_f64() >= Some(1100.0));
 
     let hang = |_| AbortOnDropHandle::new(tokio::spawn(get(shop.outbound, "pay", "/hang")));
     let waiting: Vec<_> = (0..15).map(hang).collect();
@@ -267,7 +267,7 @@ async fn open_and_denied_tcp_connections_are_counted() {
         wait_for_incident(&mesh, "db", "failing").await["summary"].as_str()?.contains(policy).then_some(())
     })
     .await;
-    let recorded = cli(&mesh, "requests db --failed").await;
+    let recorded = cli(&mesh, "requests db --failed").await["requests"].take();
     let is_denial = |one: &Value| one["protocol"] == "TCP" && one["details"].to_string().contains("policy[lockdown]");
     assert!(recorded.as_array().unwrap().iter().any(is_denial), "{recorded}");
 }
@@ -290,7 +290,7 @@ async fn a_reply_of_the_callees_sidecar_is_no_request_of_the_service() {
     }
     let denied = json!([{"outcome": "denied", "count": 2, "source": "AuthorizationPolicy default/no-admin"}]);
     wait_for_edge(&mesh, "pay", &json!({"requests": 1, "clientErrors": 1, "replies": denied, "tls": "mutual"})).await;
-    let recorded = cli(&mesh, "requests pay --failed").await;
+    let recorded = cli(&mesh, "requests pay --failed").await["requests"].take();
     assert!(recorded.as_array().unwrap().iter().any(|one| one["outcome"] == "denied"), "{recorded}");
 }
 

@@ -65,5 +65,5 @@ async fn failing_requests_burn_the_error_budget_and_the_history_is_deleted_with_
 
 async fn slo(mesh: &Mesh) -> Option<Value> {
     let all: Value = serde_json::from_str(&mesh.mesh(&["slo", "-o", "json"]).await.ok()?).ok()?;
-    all.get(0).cloned()
+    all["objectives"].get(0).cloned()
 }

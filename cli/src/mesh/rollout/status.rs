@@ -12,11 +12,12 @@ use client::{
 use dashboard::Rollout;
 use observe::counts::{error_percent, mean_latency, quantile, requests};
 use resources::kinds::rollout::Phase;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 use types::{format_duration, printable};
 
 use crate::{
-    document::Output,
+    document::{Output, Timestamp, named_list},
     duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, failed},
@@ -65,14 +66,14 @@ impl StatusArgs {
         let rollouts = client.mesh_rollouts(request.clone()).await.map_err(failed)?.rollouts;
         let out = &mut io::stdout();
         if request.name.is_empty() {
-            let documents: Vec<_> = rollouts.iter().cloned().map(Rollout::from).collect();
+            let documents = named_list("rollouts", rollouts.iter().map(document));
             return self.output.print(&documents, out, |out| print_all(&rollouts, out));
         }
         if self.wait {
             return wait_for_completion(&client, request, 0, self.timeout, self.output).await;
         }
         let rollout = rollouts.first().ok_or_else(|| not_found(&request))?;
-        self.output.print(&Rollout::from(rollout.clone()), out, |out| print_one(rollout, out))
+        self.output.print(&document(rollout), out, |out| print_one(rollout, out))
     }
 }
 
@@ -102,9 +103,7 @@ pub(super) async fn wait_for_completion(
                 let phase: Phase = observe::parse_state(&rollout.phase);
                 let is_rolled_back = phase == Phase::RolledBack;
                 if is_rolled_back || phase == Phase::Promoted {
-                    output.print(&Rollout::from(rollout.clone()), &mut io::stdout(), |out| {
-                        writeln!(out, "{}", printable(&rollout.message))
-                    })?;
+                    output.print_line(&document(&rollout), printable(&rollout.message))?;
                     return if is_rolled_back { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) };
                 }
                 let should_print = |(last, at): &(RolloutStatus, Instant)| {
@@ -127,6 +126,13 @@ pub(super) async fn wait_for_completion(
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// A rollout as the dashboard's API describes it, but with its time in RFC 3339.
+fn document(rollout: &RolloutStatus) -> Value {
+    let mut document = json!(Rollout::from(rollout.clone()));
+    document["since"] = json!(Timestamp::from_seconds(rollout.since));
+    document
 }
 
 fn not_found(RolloutsRequest { namespace, name }: &RolloutsRequest) -> Failure {
