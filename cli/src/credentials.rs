@@ -134,3 +134,12 @@ pub(crate) fn split(chain: &[String]) -> Result<(String, &str), Failure> {
 pub(crate) fn unusable_key(error: rcgen::Error) -> Failure {
     Failure::error(format!("cannot use the private key: {error}"))
 }
+
+/// Reads only the certificates of a PEM file, which may also hold a private key.
+pub(crate) fn read_certificates(path: &Path) -> Result<String, Failure> {
+    Ok(tls::certificates_in_file(path)
+        .map_err(Failure::bad_args)?
+        .iter()
+        .map(|der| tls::certificate_pem(der))
+        .collect())
+}

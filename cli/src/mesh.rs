@@ -3,6 +3,7 @@
 mod alerts;
 mod analyze;
 mod conditions;
+mod create;
 mod diff;
 mod explain;
 mod files;
@@ -407,6 +408,8 @@ pub(crate) enum Mesh {
   meshstore mesh delete virtualservice reviews
   meshstore mesh delete -f examples/bookinfo/")]
     Delete(DeleteArgs),
+    #[command(subcommand)]
+    Create(create::Create),
     History(history::HistoryArgs),
     Diff(history::DiffArgs),
     Rollback(history::RollbackArgs),
@@ -538,6 +541,7 @@ impl Mesh {
             Self::Apply(arguments) => arguments.run().await,
             Self::Get(arguments) => arguments.run().await,
             Self::Delete(arguments) => arguments.run().await,
+            Self::Create(command) => command.run().await,
             Self::History(arguments) => arguments.run().await,
             Self::Diff(arguments) => arguments.run().await,
             Self::Rollback(arguments) => arguments.run().await,
@@ -715,7 +719,11 @@ pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
 }
 
 /// Applies a resource that another command has made, and prints the result.
-pub(super) async fn apply_and_print(client: &Client, resource: &resources::Resource, output: Output) -> Result<(), Failure> {
+pub(super) async fn apply_and_print(
+    client: &Client,
+    resource: &resources::Resource,
+    output: Output,
+) -> Result<(), Failure> {
     let sources = vec![Source { name: String::new(), text: resource.to_json() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
     ChangeResult::of_apply(response, false)?.print(output)

@@ -1,11 +1,13 @@
 //! `identity csr`, and the flags by which `identity rotate` reads a plugged-in CA.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use client::ca::PlugInCaRequest;
 use serde_json::json;
 
-use crate::{document::{Output}, 
+use crate::{
+    credentials::read_certificates,
+    document::Output,
     failure::Failure,
     mesh::{AdminFlags, failed},
 };
@@ -52,7 +54,7 @@ impl CaFiles {
     /// `None` if no flag names any.
     pub(super) fn read(&self) -> Result<Option<PlugInCaRequest>, Failure> {
         if let Some(directory) = &self.cacerts {
-            let read = |name| certificates(&directory.join(name));
+            let read = |name| read_certificates(&directory.join(name));
             return Ok(Some(PlugInCaRequest {
                 cert_chain: (read("ca-cert.pem")? + &read("cert-chain.pem")?).into(),
                 root_cert: read("root-cert.pem")?.into(),
@@ -61,18 +63,9 @@ impl CaFiles {
         }
         let (Some(cert_chain), Some(root_cert)) = (&self.cert_chain, &self.root_cert) else { return Ok(None) };
         Ok(Some(PlugInCaRequest {
-            cert_chain: certificates(cert_chain)?.into(),
-            root_cert: certificates(root_cert)?.into(),
+            cert_chain: read_certificates(cert_chain)?.into(),
+            root_cert: read_certificates(root_cert)?.into(),
             ..PlugInCaRequest::default()
         }))
     }
-}
-
-/// Only the certificates of a PEM file: it may also hold the root's key.
-fn certificates(path: &Path) -> Result<String, Failure> {
-    Ok(tls::certificates_in_file(path)
-        .map_err(Failure::bad_args)?
-        .iter()
-        .map(|der| tls::certificate_pem(der))
-        .collect())
 }
