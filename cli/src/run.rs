@@ -65,6 +65,8 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// The mesh's credentials, keys and tokens are hidden from the application. 'meshstore proxy reload' upgrades the
 /// sidecar while the application runs. 'meshstore exec' runs a command in its namespace.
 #[derive(Debug, clap::Args)]
+// Without this usage, the synopsis of the man page would lack the `--`.
+#[command(override_usage = "meshstore run [OPTIONS] --service <NAME> -- <PROGRAM>...")]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
     after_help = "Examples: an application that serves on port 9080; one that only calls others; an xDS-enabled gRPC server
