@@ -113,6 +113,11 @@ impl Context {
     }
 }
 
+/// Whether `name` is a top-level command that runs etcdctl's commands.
+pub(crate) fn is_command(name: &str) -> bool {
+    name == "store" || <Command as clap::Subcommand>::has_subcommand(name)
+}
+
 /// Hides a top-level command if the help shows it only below `store`.
 pub(crate) fn hide_below_store(command: clap::Command) -> clap::Command {
     let name = command.get_name();

@@ -1,9 +1,9 @@
-//! How a command fails: the error, a hint what to do, and etcdctl's exit code.
+//! How a command fails: the error, a hint what to do, and the exit status.
 
 use client::ClientError;
 use std::{fmt, io, path::Path};
 
-/// etcdctl's exit codes.
+/// The exit statuses, which are etcdctl's. `docs/reference/scripting.md` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// The request failed.

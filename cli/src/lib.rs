@@ -3,7 +3,8 @@
 //! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
 //! - A command parses flags, calls crates and prints results. The crate `server` does the wiring for `server` and
 //!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and CA log proofs.
-//! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
+//! - Results go to standard output. Errors go to standard error, with a hint where one helps. A usage error exits with status 128,
+//!   except where etcdctl has another status for its own commands.
 
 #![cfg_attr(
     not(target_os = "linux"),
@@ -19,6 +20,8 @@ mod cluster;
 mod completion;
 mod connection;
 mod context;
+#[cfg(test)]
+mod convention_tests;
 mod credentials;
 mod dashboard;
 #[cfg(target_os = "linux")]
@@ -129,7 +132,13 @@ enum Command {
     #[command(after_help = "Example:\n  meshstore completion bash > /etc/bash_completion.d/meshstore")]
     Completion {
         /// The shell
-        shell: clap_complete::Shell,
+        shell: completion::Shell,
+    },
+    /// Prints the candidates for the last word of a command line, for the completion scripts
+    #[command(name = "__complete", hide = true)]
+    Complete {
+        #[arg(last = true)]
+        words: Vec<String>,
     },
     /// Writes a man page for each command, for packages
     #[command(hide = true)]
@@ -150,9 +159,13 @@ pub fn main() -> ExitCode {
 
 /// Parses the command line, runs the command, and prints its error.
 fn run_command() -> ExitCode {
-    let cli = match parse(std::env::args_os()) {
+    let words: Vec<_> = std::env::args_os().collect();
+    let cli = match parse(&words) {
         Ok(cli) => cli,
-        Err(error) => return print_parse_error(&error),
+        Err(error) => {
+            let _ = error.print();
+            return ExitCode::from(usage_status(&error, &words));
+        }
     };
     let of_platform = if let Command::Platform(command) = &cli.command { Some(command) } else { None };
     match platform::runtime(of_platform).enable_all().build() {
@@ -211,7 +224,7 @@ const FOREIGN_COMMANDS: [(&str, &str); 26] = [
     ("bug-report", "doctor --bundle"),
     ("cluster credential list", "identity list meshstore-system"),
     ("config", "context"),
-    ("create", "mesh apply"),
+    ("create", "mesh create"),
     ("delete", "mesh delete"),
     ("describe", "mesh get"),
     ("diff", "mesh plan"),
@@ -220,7 +233,7 @@ const FOREIGN_COMMANDS: [(&str, &str); 26] = [
     ("list", "get --prefix --keys-only"),
     ("logs", "mesh requests"),
     ("ls", "get --prefix --keys-only"),
-    ("mesh create", "mesh apply"),
+    ("mesh create secret generic", "mesh apply"),
     ("mesh describe", "mesh get -o yaml"),
     ("mesh logs", "mesh requests"),
     ("mesh rollout undo", "mesh rollback"),
@@ -247,8 +260,12 @@ fn with_suggestion(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         // clap would suggest passing a flag of kubectl as a name.
         (ErrorKind::UnknownArgument, _) if words.first().is_some_and(|word| word == "mesh") => {
             error.remove(ContextKind::Suggested);
-            if words.get(1).is_some_and(|word| word == "diff") && words.iter().any(|word| word == "-f") {
-                let hint = "to compare files with the stored configuration, run 'meshstore mesh plan -f FILE'";
+            let hint = match words.get(1).map(AsRef::as_ref) {
+                Some("diff") => "to compare files with the stored configuration, run 'meshstore mesh plan -f FILE'",
+                Some("create") => "to create the resources in files, run 'meshstore mesh apply -f FILE'",
+                _ => return error,
+            };
+            if words.iter().any(|word| word == "-f") {
                 error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
             }
         }
@@ -257,12 +274,17 @@ fn with_suggestion(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     error
 }
 
+/// The index of the top-level command in a command line that does not parse. Flags and their values may come before it.
+fn command_position(words: &[OsString]) -> usize {
+    let is_flag = |at: usize| words[at].as_bytes().starts_with(b"-");
+    let is_value = |at: usize| at > 1 && is_flag(at - 1) && !words[at - 1].as_bytes().contains(&b'=');
+    (1..words.len()).find(|at| !is_flag(*at) && !is_value(*at)).unwrap_or(words.len())
+}
+
 /// Adds a hint to the error for `get services -n shop`, `get services -o name` or `del service web api`.
 fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let command = command_position(words);
     let words: Vec<_> = words.iter().map(|word| word.as_encoded_bytes()).collect();
-    // Flags may come before the command, but not another command such as `mesh`.
-    let is_value = |at: usize| at > 1 && words[at - 1].starts_with(b"-") && !words[at - 1].contains(&b'=');
-    let command = (1..words.len()).find(|at| !words[*at].starts_with(b"-") && !is_value(*at)).unwrap_or(words.len());
     if let [verb @ (b"get" | b"del"), kind, ..] = words[command..]
         && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidValue)
         && kubectl::names_kind(kind)
@@ -284,22 +306,21 @@ fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error 
 /// Flags with a fixed set of values. For an unknown value, etcdctl has an exit code of its own.
 const ENUM_FLAGS: [&str; 4] = ["--consistency", "--order", "--sort-by", "--write-out"];
 
-/// Prints clap's message, and returns etcdctl's exit code for it. Requests for help and version are no errors.
-fn print_parse_error(error: &clap::Error) -> ExitCode {
-    let _ = error.print();
-    let argument = match error.get(ContextKind::InvalidArg) {
-        Some(ContextValue::String(argument)) => argument.as_str(),
-        _ => "",
-    };
+/// The exit status for an error of clap. Requests for help and version are no errors. etcdctl's commands keep its
+/// statuses, because scripts that were written for etcdctl may test them.
+fn usage_status(error: &clap::Error, words: &[OsString]) -> u8 {
+    let is_etcdctl = words.get(command_position(words)).and_then(|name| name.to_str()).is_some_and(etcd::is_command);
+    let argument = error.get(ContextKind::InvalidArg).map_or_default(ToString::to_string);
     let exit = match error.kind() {
+        _ if !error.use_stderr() => return 0,
+        _ if !is_etcdctl => Exit::BadArgs,
         ErrorKind::InvalidSubcommand => Exit::Error,
         ErrorKind::UnknownArgument if argument.starts_with('-') => Exit::Error,
         ErrorKind::InvalidValue if ENUM_FLAGS.iter().any(|flag| argument.starts_with(flag)) => Exit::BadFeature,
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => return ExitCode::SUCCESS,
-        _ if error.use_stderr() => Exit::BadArgs,
-        _ => return ExitCode::SUCCESS,
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => return 0,
+        _ => Exit::BadArgs,
     };
-    ExitCode::from(exit.code())
+    exit.code()
 }
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
@@ -322,7 +343,8 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Etcd(command) => command.run(&cli.flags, true).await,
         Command::ManPages { directory } => write_man_pages(&directory),
         Command::Version { output } => print_version(output),
-        Command::Completion { shell } => Ok(io::stdout().write_all(&completion::script(shell, &command()))?),
+        Command::Completion { shell } => Ok(io::stdout().write_all(shell.script().as_bytes())?),
+        Command::Complete { words } => Ok(completion::print_candidates(command(), &words, &mut io::stdout())?),
     }
 }
 
@@ -334,7 +356,10 @@ fn write_man_pages(directory: &Path) -> Result<(), Failure> {
 fn print_version(output: Output) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     let document = serde_json::json!({"version": version, "etcdApiVersion": ::member::ETCD_API_VERSION});
-    output.print_line(&document, format!("meshstore version: {version}\netcd API version: {}", ::member::ETCD_API_VERSION))
+    output.print_line(
+        &document,
+        format!("meshstore version: {version}\netcd API version: {}", ::member::ETCD_API_VERSION),
+    )
 }
 
 #[cfg(test)]
@@ -354,6 +379,8 @@ mod tests {
             ("mesh describe vs reviews", "'mesh get -o yaml'"),
             ("mesh rollout undo reviews", "'mesh rollback'"),
             ("mesh diff -f a.yaml", "'meshstore mesh plan -f FILE'"),
+            ("mesh create -f a.yaml", "'meshstore mesh apply -f FILE'"),
+            ("mesh create secret generic a", "'mesh apply'"),
             ("mesh get vs -R", "--help"),
         ] {
             let error = parse(["meshstore"].into_iter().chain(line.split(' '))).unwrap_err().to_string();

@@ -72,21 +72,3 @@ fn the_reference_has_every_command() {
 fn a_shared_heading_hides_no_positional_argument() {
     assert!(section(&super::command(), "meshstore").contains("The program and its arguments"));
 }
-
-#[test]
-fn every_shell_completes_every_command_and_flag() {
-    fn words(command: &Command) -> Vec<String> {
-        let flags = command.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(Arg::get_long);
-        let inner = command.get_subcommands().filter(|inner| !inner.is_hide_set());
-        flags.chain([command.get_name()]).map(str::to_owned).chain(inner.flat_map(words)).collect()
-    }
-    let command = super::command();
-    for shell in [clap_complete::Shell::Bash, clap_complete::Shell::Zsh, clap_complete::Shell::Fish] {
-        let script = String::from_utf8(super::completion::script(shell, &command)).unwrap();
-        for word in words(&command) {
-            assert!(script.contains(&word), "{shell} does not complete {word}");
-        }
-        assert_eq!(script.matches("destinationrules").count(), 2, "{shell} completes kinds for mesh get and delete");
-        assert!(!script.contains("mesh-endpoint"), "{shell} offers a hidden flag");
-    }
-}

@@ -319,7 +319,6 @@ async fn users_and_roles_print_the_same() {
 async fn errors_have_the_same_exit_code() {
     let pair = CliPair::start().await;
     pair.same_code(&[
-        "unknown",
         "get",
         "get a --unknown",
         "get a --order x",
