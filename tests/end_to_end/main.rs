@@ -48,6 +48,7 @@ mod rate_limits;
 mod rollouts;
 mod run;
 mod samples;
+mod scripting;
 mod security;
 mod snapshot;
 mod tasks;

@@ -27,7 +27,7 @@ fn telemetry(spec: &str) -> String {
 }
 
 /// A mesh with details and ratings, and the outbound listener of details. It has called ratings.
-async fn two_services() -> (Mesh, SocketAddr) {
+pub(crate) async fn two_services() -> (Mesh, SocketAddr) {
     let mut mesh = Mesh::start(&["bookinfo-ratings", "bookinfo-details"]).await;
     mesh.apply_examples(&["services.yaml"]).await;
     let _ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;

@@ -102,6 +102,8 @@ async fn a_page_gives_one_trace_of_all_its_hops() {
     let waterfall = mesh.mesh(&["trace", &id]).await.unwrap();
     let depths: Vec<_> = waterfall.lines().skip(1).map(|line| (line.len() - line.trim_start().len()) / 2).collect();
     assert_eq!(depths, [0, 1, 2, 3, 2, 3], "{waterfall}");
+    let trace = crate::scripting::document(&mesh, &format!("mesh trace {id}")).await;
+    assert_eq!(trace["spans"].as_array().map(Vec::len), Some(6));
 }
 
 fn services(spans: &[(String, Span)]) -> BTreeSet<&str> {
