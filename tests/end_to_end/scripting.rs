@@ -64,6 +64,7 @@ async fn documents_keep_the_conventions() {
     let (mesh, details) = two_services().await;
     mesh.apply_text("resources.yaml", SLO_AND_API_CLIENT).await;
     fs::write(mesh.path("passphrase"), "0123456789abcdefghijklmn").unwrap();
+    mesh.mesh(&["alerts", "silence", "namespace=a"]).await.unwrap();
     // An empty list would keep every convention, so each command names a field that must have a value.
     for (line, field) in [
         ("host add vm-1 --service-accounts shop", "/command"),
@@ -77,7 +78,6 @@ async fn documents_keep_the_conventions() {
         ("api key create acme --expires 1h", "/key"),
         ("federation generate-token west --advertise a.test:15012", "/token"),
         ("federation export ratings", "/changes/0"),
-        ("mesh alerts silence namespace=a", "/id"),
         ("mesh rollout start reviews --from v1 --to v2", "/changes/0"),
         ("backup mesh.backup --passphrase-file passphrase", "/file"),
         ("dashboard --token", "/token"),
