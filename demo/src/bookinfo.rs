@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use compiler::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT};
+use futures_util::future::try_join_all;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
@@ -32,6 +33,9 @@ const READY_TIMEOUT: Duration = Duration::from_mins(1);
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of one readiness check.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The clients in `api.yaml`.
+const API_CLIENTS: [&str; 2] = ["bookshop", "library"];
 
 /// The demo mesh.
 #[derive(Debug)]
@@ -85,9 +89,7 @@ impl Bookinfo {
         terminal.done("mesh configured: services, subsets, gateway, strict mTLS, authorization policies", since);
 
         let since = Instant::now();
-        for (file, create) in command_lines::tokens(&self.dir, &self.topology) {
-            tls::write_private(&file, create.run().await?.as_bytes())?;
-        }
+        command_lines::join_hosts(&self.dir, &self.topology).await?;
         self.start_pods()?;
         let topology = &self.topology;
         let client = &self.client;
@@ -100,6 +102,21 @@ impl Bookinfo {
         self.processes.watch(page_complete(topology, client)).await?;
         terminal.done("page is complete through gateway and sidecars", since);
         Ok(())
+    }
+
+    /// Adds what only the dashboard's pages need, and waits until the proxies have it. Returns a key for each of the
+    /// [`API_CLIENTS`].
+    pub(crate) async fn add_showcase(&self) -> anyhow::Result<Vec<String>> {
+        for example in examples::SHOWCASE {
+            self.apply(example).await?;
+        }
+        let create = async |client| {
+            let create = command_lines::administration(&self.dir, &self.topology, &["api", "key", "create", client]);
+            anyhow::Ok(create.run().await?.trim().to_owned())
+        };
+        let keys = try_join_all(API_CLIENTS.map(create)).await?;
+        proxies_synced(&self.topology, &self.client).await?;
+        Ok(keys)
     }
 
     fn start_pods(&mut self) -> anyhow::Result<()> {

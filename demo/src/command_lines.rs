@@ -1,6 +1,7 @@
 //! The command lines of the demo's processes, and the directory of their files.
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::SocketAddr,
     os::unix::fs::PermissionsExt,
@@ -8,14 +9,15 @@ use std::{
 };
 
 use anyhow::Context;
+use futures_util::future::try_join_all;
 
 use super::{
     process::CommandLine,
-    topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology},
+    topology::{GATEWAY, GATEWAY_HOST, GATEWAY_LABELS, Pod, Topology},
 };
 
-/// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`,
-/// `bookinfo/` with the examples, and the script `meshstore`.
+/// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the hosts and
+/// proxies, `logs/`, `bookinfo/` with the examples, and the script `meshstore`.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoDir {
     root: PathBuf,
@@ -67,6 +69,11 @@ impl DemoDir {
         self.logs().join(format!("{name}.access.json"))
     }
 
+    /// The directory with the identity of a joined host.
+    fn host(&self, name: &str) -> PathBuf {
+        self.state().join(name)
+    }
+
     /// The file with the join token of a proxy.
     pub(crate) fn token(&self, name: &str) -> PathBuf {
         self.state().join(format!("{name}.token"))
@@ -81,14 +88,21 @@ pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
         .flag("credentials-dir", dir.credentials())
 }
 
-/// For each proxy, the file of its join token, and the command that prints a token which binds its labels.
-pub(crate) fn tokens(dir: &DemoDir, topology: &Topology) -> Vec<(PathBuf, CommandLine)> {
-    let create = |name: &str, service_account: &str, labels: &str| {
-        let args = ["cluster", "token", "create", &format!("{NAMESPACE}/{service_account}"), "--labels", labels];
-        (dir.token(name), administration(dir, topology, &args))
+/// Joins a host for each app and one for the gateway, as `meshstore host add` and `meshstore host join` do on real
+/// machines. A host's proxies get their certificates by its grant.
+pub(crate) async fn join_hosts(dir: &DemoDir, topology: &Topology) -> anyhow::Result<()> {
+    let of_pod =
+        |Pod { workload, .. }: &Pod| (workload.host(), workload.service_account(), format!("app={}", workload.app));
+    let gateway = (GATEWAY_HOST.to_owned(), GATEWAY.to_owned(), GATEWAY_LABELS.to_owned());
+    let hosts: BTreeSet<_> = topology.pods.iter().map(of_pod).chain([gateway]).collect();
+    let join = async |(host, service_account, labels): &(String, String, String)| {
+        let add = ["host", "add", host, "--service-accounts", service_account, "--labels", labels];
+        let printed = administration(dir, topology, &add).run().await?;
+        let token = printed.split_whitespace().find(|word| word.starts_with("meshstore-host-"));
+        let token = token.context("'host add' has printed no token")?;
+        CommandLine::new("host join", &["host", "join", token]).flag("host-dir", dir.host(host)).run().await
     };
-    let of_pod = |pod: &Pod| create(&pod.workload.name(), &pod.workload.service_account(), &labels(pod));
-    topology.pods.iter().map(of_pod).chain([create(GATEWAY, GATEWAY, GATEWAY_LABELS)]).collect()
+    try_join_all(hosts.iter().map(join)).await.map(drop)
 }
 
 fn labels(pod: &Pod) -> String {
@@ -125,7 +139,7 @@ pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
 pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
     proxy(CommandLine::new(format!("{name}-sidecar"), &["proxy", "sidecar"]), dir, topology, &name)
-        .flag("token-file", dir.token(&name))
+        .flag("host-dir", dir.host(&pod.workload.host()))
         .flag("service-account", pod.workload.service_account())
         .flag("labels", labels(pod))
         .flag("address", pod.inbound.ip().to_string())
@@ -137,7 +151,7 @@ pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandL
 /// The gateway.
 pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> CommandLine {
     proxy(CommandLine::new("gateway", &["proxy", "gateway"]), dir, topology, GATEWAY)
-        .flag("token-file", dir.token(GATEWAY))
+        .flag("host-dir", dir.host(GATEWAY_HOST))
         .flag("service-account", GATEWAY)
         .flag("labels", GATEWAY_LABELS)
         .flag("address", topology.page.ip().to_string())
@@ -154,6 +168,7 @@ pub(crate) fn east_west_gateway(
     proxy(CommandLine::new("east-west-gateway", &["proxy", "gateway"]), dir, topology, "east-west")
         .flag("east-west", listen.to_string())
         .flag("token-file", token)
+        .flag("trust-bundle", dir.credentials().join("ca.crt"))
         .flag("admin", admin.to_string())
 }
 
@@ -161,7 +176,6 @@ pub(crate) fn east_west_gateway(
 fn proxy(command: CommandLine, dir: &DemoDir, topology: &Topology, name: &str) -> CommandLine {
     command
         .flag("server", topology.mesh.to_string())
-        .flag("trust-bundle", dir.credentials().join("ca.crt"))
         .flag("name", name)
         .flag("state-dir", dir.state().join(name))
         .flag("access-log", dir.access_log(name))

@@ -31,6 +31,9 @@ pub(crate) const BASE: [Example; 5] = [
     example!("peer-authentication.yaml"),
     example!("policies/authorization.yaml"),
 ];
+/// Traces, an API product and a grant for the store, which fill the pages of the dashboard.
+pub(crate) const SHOWCASE: [Example; 3] =
+    [example!("showcase/tracing.yaml"), example!("showcase/api.yaml"), example!("showcase/store.yaml")];
 /// All requests to version 1 of every service.
 pub(crate) const ALL_V1: Example = example!("routes/all-v1.yaml");
 /// 90 % of the requests for reviews to v1, 10 % to v3.
@@ -59,7 +62,7 @@ pub(crate) struct ExamplesDir {
 impl ExamplesDir {
     /// Writes all examples below `root`, with the port of `page` in the Gateway.
     pub(crate) fn write(root: &Path, page: SocketAddr) -> anyhow::Result<Self> {
-        for example in BASE.iter().chain(&ROUTES).chain([&SHARED_REVIEWS]) {
+        for example in BASE.iter().chain(&SHOWCASE).chain(&ROUTES).chain([&SHARED_REVIEWS]) {
             let path = root.join(example.name);
             let directory = path.parent().context("an example has a directory")?;
             let text = example.text.replace(GATEWAY_PORT, &format!("number: {}", page.port()));

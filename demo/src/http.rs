@@ -12,6 +12,7 @@ use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
     rt::TokioExecutor,
 };
+use serde_json::Value;
 
 /// Largest response body.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -89,6 +90,12 @@ impl Client {
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         call.headers.insert(header::CONTENT_TYPE, form_type);
         self.send(Method::POST, call, Bytes::from_static(form.as_bytes())).await
+    }
+
+    /// Sends JSON by POST.
+    pub(crate) async fn post_json(&self, mut call: Call<'_>, body: &Value) -> Result<HttpResponse, HttpError> {
+        call.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        self.send(Method::POST, call, body.to_string().into()).await
     }
 
     async fn send(&self, method: Method, call: Call<'_>, body: Bytes) -> Result<HttpResponse, HttpError> {

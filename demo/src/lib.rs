@@ -120,16 +120,14 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     if args.tour {
         return tour::run(bookinfo, terminal).await;
     }
+    let api_keys = bookinfo.add_showcase().await?;
     print_dashboard(bookinfo, terminal, !args.no_traffic);
     print_suggestions(bookinfo, terminal)?;
     if let Some(open) = args.open {
         open(&dashboard_url(bookinfo));
     }
-    let page = bookinfo.topology.page;
-    let traffic =
-        async { if args.no_traffic { std::future::pending().await } else { background_traffic::run(page).await } };
     tokio::select! {
-        exited = traffic => exited,
+        exited = background_traffic::run(bookinfo.topology.clone(), api_keys), if !args.no_traffic => exited,
         exited = report_exits(bookinfo, terminal) => exited,
     }
 }
@@ -166,7 +164,7 @@ fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_traffic: bool) {
     terminal.heading(&dashboard_url(bookinfo));
     terminal.line("  The dashboard: the service graph, with request rates, latencies and errors.");
     if has_traffic {
-        terminal.line("  A load generator requests the page below a few times a second; --no-traffic turns it off.");
+        terminal.line("  A load generator uses the page below, its API and the store; --no-traffic turns it off.");
     }
 }
 

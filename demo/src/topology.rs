@@ -13,6 +13,8 @@ pub(crate) const NAMESPACE: &str = "default";
 const TRUST_DOMAIN: &str = "cluster.local";
 /// The gateway's workload name and service account.
 pub(crate) const GATEWAY: &str = "bookinfo-gateway";
+/// The name of the gateway's host.
+pub(crate) const GATEWAY_HOST: &str = "edge-vm";
 /// The gateway's label, which the Gateway resource selects.
 pub(crate) const GATEWAY_LABELS: &str = "istio=ingressgateway";
 
@@ -42,6 +44,11 @@ impl Workload {
     /// The name on the page, which has that of the cluster if there are several.
     pub(crate) fn name_in(self, cluster: Option<&str>) -> String {
         cluster.map_or_else(|| self.name(), |cluster| format!("{}-{cluster}", self.name()))
+    }
+
+    /// The name of the host that runs all versions of the app.
+    pub(crate) fn host(self) -> String {
+        format!("{}-vm", self.app)
     }
 
     /// All versions of an app share a service account, as in Istio's sample.

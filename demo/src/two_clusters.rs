@@ -42,12 +42,13 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
     if args.tour {
         return Ok(());
     }
+    let api_keys = east.add_showcase().await?;
     print_suggestions([(EAST, east), (WEST, west)], terminal)?;
     if let Some(open) = args.open {
         open(&dashboard_url(east));
     }
     tokio::select! {
-        exited = background_traffic::run(east.topology.page), if !args.no_traffic => exited,
+        exited = background_traffic::run(east.topology.clone(), api_keys), if !args.no_traffic => exited,
         exited = report_exits(east, terminal) => exited,
         exited = report_exits(west, terminal) => exited,
     }
