@@ -1,7 +1,7 @@
 // A line, area or bar chart over time. Dragging on it chooses the time range of all pages, and so does the keyboard.
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { day, moment, span, time, timeWithSeconds } from "../format";
+import { day, moment, time, timeWithSeconds } from "../format";
 import { color, isDark } from "../theme";
 import { DAY_SECONDS, dayOf } from "../usage";
 import { useBrush } from "./brush";
@@ -74,7 +74,7 @@ export function Chart(properties: ChartProperties) {
 
   const at = Math.min(cursorIndex ?? lastWithValue(lines), times.length - 1);
   const start = times[at];
-  const when = start === undefined ? "" : isDaily ? dayOf(start) : `${span(stepSeconds)} from ${stamp(start)}`;
+  const when = start === undefined ? "" : isDaily ? dayOf(start) : interval(start, start + stepSeconds);
   const legend = isStacked ? [...lines].reverse() : lines;
   const brush = useBrush(plot, stepSeconds, at);
   return (
@@ -109,8 +109,11 @@ export function Chart(properties: ChartProperties) {
   );
 }
 
-/** With the day, unless that is today. */
-const stamp = (unix: number) => (day(unix) === day(Date.now() / 1000) ? timeWithSeconds(unix) : moment(unix));
+/** The time that the values in the legend cover. It has the day, unless that is today. */
+function interval(from: number, to: number): string {
+  const stamp = (unix: number, known: number) => (day(unix) === day(known) ? timeWithSeconds(unix) : moment(unix));
+  return `Values for ${stamp(from, Date.now() / 1000)} – ${stamp(to, from)}`;
+}
 
 function tick(unix: number, increment: number): string {
   if (increment < 60) return timeWithSeconds(unix);
