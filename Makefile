@@ -33,9 +33,10 @@ help: ## Shows this list
 setup-%:
 	@scripts/progress.sh scripts/setup.sh $* $(PROFILE)
 
-# The bundle of the dashboard, which control/dashboard/build.rs embeds in the binary.
+# The bundle of the dashboard and the book, which control/dashboard/build.rs embeds in the binary. The book includes
+# the files of examples/api.
 dashboard := control/dashboard/dist/index.html
-$(dashboard): $(shell find control/dashboard/app -type f) control/dashboard/bundle.mjs control/dashboard/package-lock.json | setup-build
+$(dashboard): $(shell find control/dashboard/app docs examples/api -type f) $(addprefix control/dashboard/,bundle.mjs book.mjs package-lock.json) | setup-build
 	node control/dashboard/bundle.mjs
 
 demo: build ## Installs what is missing, builds, runs Bookinfo at http://127.0.0.1:8080/productpage

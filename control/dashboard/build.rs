@@ -1,4 +1,4 @@
-//! Compresses the bundled dashboard in `dist/` and embeds it. Without a bundle, one page says how to make it.
+//! Compresses the dashboard and the book in `dist/`, and embeds them. Without a bundle, one page says how to make it.
 
 use std::{
     env, fs,
@@ -22,24 +22,30 @@ fn main() -> io::Result<()> {
 
 /// Writes the compressed file, and returns its row for the table in `src/pages.rs`.
 fn embed(name: &str, content: &[u8], out: &str) -> io::Result<String> {
-    let mut encoder = GzEncoder::new(fs::File::create(format!("{out}/{name}.gz"))?, Compression::best());
+    let compressed = format!("/{}.gz", name.replace('/', "%"));
+    let mut encoder = GzEncoder::new(fs::File::create(format!("{out}{compressed}"))?, Compression::best());
     encoder.write_all(content)?;
     encoder.finish()?;
     let path = if name == "index.html" { "" } else { name };
     let content_type = content_type(name);
     let etag = format!("\"{:016x}\"", hash(content));
-    let gzip = format!("include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{name}.gz\"))");
+    let gzip = format!("include_bytes!(concat!(env!(\"OUT_DIR\"), {compressed:?}))");
     Ok(format!("({path:?}, File {{ content_type: {content_type:?}, etag: {etag:?}, gzip: {gzip} }}),\n"))
 }
 
-/// The files of the bundle, each by its name.
+/// The files of the bundle, each by its path in the bundle.
 fn files() -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(BUNDLE)? {
-        let name = entry?.file_name().into_string().expect("the bundler's names are UTF-8");
-        if !name.starts_with('.') {
-            let content = fs::read(Path::new(BUNDLE).join(&name))?;
-            files.push((name, content));
+    let mut directories = vec![String::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(Path::new(BUNDLE).join(&directory))? {
+            let entry = entry?;
+            let name = entry.file_name().into_string().expect("the bundler's names are UTF-8");
+            if entry.file_type()?.is_dir() {
+                directories.push(format!("{directory}{name}/"));
+            } else if !name.starts_with('.') {
+                files.push((format!("{directory}{name}"), fs::read(entry.path())?));
+            }
         }
     }
     if !files.iter().any(|(name, _)| name == "index.html") {
@@ -54,6 +60,7 @@ fn content_type(name: &str) -> &'static str {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
+        Some("png") => "image/png",
         Some("svg") => "image/svg+xml",
         _ => "application/octet-stream",
     }

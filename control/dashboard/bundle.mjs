@@ -1,10 +1,12 @@
-// Bundles the dashboard from app/ into dist/, where build.rs finds it. `make build` runs this when a source has changed.
+// Bundles the dashboard from app/, and the book from docs/, into dist/, where build.rs finds them. `make build` runs this
+// when a source has changed.
 //
 //   node bundle.mjs           once, minified
 //   node dev.mjs              serves it with live data while you work on it
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
+import { renderBook } from "./book.mjs";
 
 const dist = new URL("dist/", import.meta.url).pathname;
 
@@ -17,6 +19,8 @@ export const options = {
     { in: "app/configuration/editor.ts", out: "editor" },
     { in: "app/index.html", out: "index" },
     { in: "app/icon.svg", out: "icon" },
+    { in: "app/style/book.css", out: "book/style" },
+    { in: "app/theme.ts", out: "book/theme" },
   ],
   outdir: dist,
   bundle: true,
@@ -31,7 +35,8 @@ export const options = {
 };
 
 if (process.argv[1] === new URL(import.meta.url).pathname) {
-  for (const name of readdirSync(dist)) if (name !== ".gitignore") rmSync(dist + name);
+  for (const name of readdirSync(dist)) if (name !== ".gitignore") rmSync(dist + name, { recursive: true });
+  renderBook(`${dist}book`);
   await build(options);
   checkSize("the first paint", ["index.html", "icon.svg", "app.js", "app.css"], 100_000);
   checkSize("the layout of the service graph", ["layout.js"], 25_000);

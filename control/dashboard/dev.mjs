@@ -12,6 +12,7 @@ import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import { context } from "esbuild";
+import { renderBook } from "./book.mjs";
 import { options } from "./bundle.mjs";
 import { respond } from "./sample/api.mjs";
 import { respondToGrpc } from "./sample/changes.mjs";
@@ -28,9 +29,16 @@ const { values: flags } = parseArgs({
   },
 });
 const mesh = (flags["one-namespace"] ? boutique : shop)(Number(flags.services));
-const types = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
+const types = {
+  html: "text/html; charset=utf-8",
+  js: "text/javascript",
+  css: "text/css",
+  svg: "image/svg+xml",
+  png: "image/png",
+};
 
 const bundle = await mkdtemp(join(tmpdir(), "meshstore-dashboard-"));
+renderBook(join(bundle, "book"));
 const bundling = await context({ ...options, outdir: bundle, minify: false, logLevel: "info" });
 await bundling.rebuild();
 await bundling.watch();

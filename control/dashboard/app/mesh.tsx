@@ -1,7 +1,9 @@
 // The mesh itself: members, proxies, certificates, telemetry backends, SLOs.
+
 import { useMemo, useState } from "preact/hooks";
 import type { Backend, Member, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
+import { BookLinks } from "./components/book_links";
 import { Command } from "./components/command";
 import { LoadingState } from "./components/loading_state";
 import { type Column, Table } from "./components/table";
@@ -50,7 +52,11 @@ const memberColumns: Column<Member>[] = [
     cell: ({ role, problem }) => (
       <>
         <span class={`pill ${problem || !role ? "failing" : "healthy"}`}>{role || "unreachable"}</span>
-        {problem && <p class="problem">{problem}</p>}
+        {problem && (
+          <p class="problem">
+            <BookLinks text={problem} />
+          </p>
+        )}
       </>
     ),
   },
@@ -96,7 +102,9 @@ const proxyColumns: Column<ProxyStatus>[] = [
       <>
         <span class={`pill ${tones[one.state] ?? "idle"}`}>{one.state}</span>
         {one.problems.map((problem) => (
-          <p class="problem">{problem}</p>
+          <p class="problem">
+            <BookLinks text={problem} />
+          </p>
         ))}
       </>
     ),

@@ -1,5 +1,6 @@
 // The peer clusters of a federation, and the peering with each.
 import type { Peer } from "./api.generated";
+import { BookLinks } from "./components/book_links";
 import { type Column, Table } from "./components/table";
 import { duration } from "./format";
 
@@ -21,7 +22,9 @@ const columns: Column<Peer>[] = [
       <>
         <span class={`pill ${tones[one.state]}`}>{one.state}</span>
         {one.problems.map((problem) => (
-          <p class="problem">{problem}</p>
+          <p class="problem">
+            <BookLinks text={problem} />
+          </p>
         ))}
       </>
     ),

@@ -1,6 +1,6 @@
-//! The pages of the dashboard, embedded in the binary.
+//! The pages of the dashboard and of the book, embedded in the binary.
 //!
-//! `make build` bundles them from `app/`. Without that, there is one page, which says so.
+//! `make build` bundles them from `app/` and `docs/`. Without that, there is one page, which says so.
 
 use std::io::Read;
 
@@ -44,6 +44,10 @@ const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
 
 pub(crate) async fn redirect() -> Redirect {
     Redirect::temporary("/dashboard/")
+}
+
+pub(crate) async fn book() -> Redirect {
+    Redirect::temporary("/dashboard/book/index.html")
 }
 
 pub(crate) async fn index(api_query: ApiQuery, headers: HeaderMap) -> HandlerResult {

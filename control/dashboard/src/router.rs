@@ -63,6 +63,7 @@ impl Dashboard {
             .route("/", get(pages::redirect))
             .route("/dashboard", get(pages::redirect))
             .route("/dashboard/", get(pages::index))
+            .route("/dashboard/book/", get(pages::book))
             .route("/dashboard/{*path}", get(pages::file))
             .route("/v1/login", get(single_sign_on::start))
             .route("/v1/login/url", get(single_sign_on::url))

@@ -1,7 +1,9 @@
 // The current problems with the state of their alerts, the silences, and the receivers.
+
 import { useState } from "preact/hooks";
 import type { Alerts, Problem } from "../api.generated";
 import { session, usePolled } from "../client";
+import { BookLinks } from "../components/book_links";
 import { Command } from "../components/command";
 import { LoadingState } from "../components/loading_state";
 import { Advice, labelsOf, problemKey, SeverityPill, Since, SubjectLink } from "../components/problem";
@@ -21,7 +23,7 @@ export function AlertsPage() {
       {receivers.length === 0 && (
         <div class="note">
           <b class="warn">Nobody is notified, because there is no receiver.</b> To add one, apply a TelemetryBackend for
-          Alertmanager, Slack or a webhook. The documentation has examples in <code>docs/tasks/alerts.md</code>.
+          Alertmanager, Slack or a webhook. <BookLinks text="There are examples in docs/tasks/alerts.md." />
         </div>
       )}
       <section>

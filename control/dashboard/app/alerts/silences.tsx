@@ -1,6 +1,7 @@
 // Lists, creates and expires silences. The next poll of the page shows the result.
 import type { Silence } from "../api.generated";
 import { session, useWrite } from "../client";
+import { BookLinks } from "../components/book_links";
 import { type Column, Table } from "../components/table";
 import { moment, span } from "../format";
 
@@ -38,7 +39,7 @@ export function SilenceForm({ matchers, onCreated }: Pick<Silence, "matchers"> &
         Create silence
       </button>
       <p class="bad" role="alert">
-        {failure}
+        {failure && <BookLinks text={failure} />}
       </p>
     </form>
   );
@@ -73,7 +74,7 @@ function Expiry({ silence: { id, endsAt } }: { silence: Silence }) {
         </button>
       )}
       <p class="bad" role="alert">
-        {failure}
+        {failure && <BookLinks text={failure} />}
       </p>
     </div>
   );

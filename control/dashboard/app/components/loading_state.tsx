@@ -1,4 +1,5 @@
 import type { ApiError } from "../client";
+import { BookLinks } from "./book_links";
 
 /** The loading state of a page that has no data yet. */
 export function LoadingState({ error }: { error: ApiError | undefined }) {
@@ -6,7 +7,9 @@ export function LoadingState({ error }: { error: ApiError | undefined }) {
   return (
     <div class="page">
       <h1>The request failed</h1>
-      <p class="note failing">{error.message}</p>
+      <p class="note failing">
+        <BookLinks text={error.message} />
+      </p>
     </div>
   );
 }

@@ -3,6 +3,7 @@ import type { Health, Problem } from "../api.generated";
 import { day, moment, timeWithSeconds } from "../format";
 import { link, serviceLink } from "../route";
 import { now } from "../time_range";
+import { BookLinks } from "./book_links";
 
 type Severity = Problem["severity"];
 
@@ -28,7 +29,8 @@ export function Advice({ problem: { description, nextStep } }: { problem: Proble
   const parts = nextStep.split(COMMAND);
   return (
     <p class="advice">
-      {description} {parts.map((part, at) => (at % 2 === 1 ? <code>{part}</code> : part))}
+      <BookLinks text={description} />{" "}
+      {parts.map((part, at) => (at % 2 === 1 ? <code>{part}</code> : <BookLinks text={part} />))}
     </p>
   );
 }
