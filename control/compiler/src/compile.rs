@@ -16,6 +16,7 @@ mod api_cache;
 pub(crate) mod east_west;
 pub(crate) mod findings;
 mod gateway;
+mod gateway_model;
 mod inbound;
 #[cfg(test)]
 mod incremental_tests;
@@ -71,6 +72,7 @@ use view::{ClusterView, HostCache};
 use weak_map::WeakMap;
 
 pub use affected::AffectedProxies;
+pub(crate) use gateway_model::GatewayModel;
 pub use loadable::load_error;
 pub use resource_type::{ResourceType, Stage};
 pub use standby::StandbyConfig;

@@ -53,7 +53,7 @@ pub(crate) use violations::{closed_routes, closures, violations};
 const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
 
 /// A part of the model that has passed the confinement for one proxy. Only this module can make one.
-#[derive(derive_more::Deref)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct Confined<T>(T);
 
 /// The confinement for the proxies of one namespace.

@@ -1,6 +1,6 @@
-//! Describes services, their routes and the resources that apply to them, for the dashboard.
+//! Describes services and gateways, their routes and the resources that apply to them, for the dashboard.
 //!
-//! Owns: the description of a service, its routes, its endpoints and the resources that apply to it.
+//! Owns: the description of a service, its routes, its endpoints and the resources that apply to it; that of a gateway.
 //! In:   the compiled configuration of this member.
 //! Out:  [`MeshDescription`], which the dashboard queries.
 //!
@@ -9,27 +9,33 @@
 
 mod effects;
 mod gateway_api;
+mod gateway_page;
 mod gateways;
 mod index;
+mod policies;
 mod rollouts;
 mod routes;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
-use resources::{Protocol, StoredResource};
+use resources::{Id, Protocol};
+use serde::Serialize;
 use types::{ClusterDomain, Revision};
 
 use crate::{
     compile::CompiledMesh,
     confine::quota::has_routes,
     encode::endpoints::remote::imports,
-    mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
+    mesh::{Host, Peer, Port, complete_proxy, east_west_gateway::host_port, export_of, registered_name},
+    proxy::Proxy,
     translate::Translator,
 };
 use effects::DescribedService;
 
+pub use gateway_page::{CertificateDescription, GatewayDescription, ListenerDescription, RouteDescription};
 pub use index::ResourceFault;
+pub use policies::PolicyDescription;
 pub use rollouts::RolloutDescription;
 
 /// Describes the services of the mesh. Clones share the configuration.
@@ -40,6 +46,7 @@ pub struct MeshDescription {
     /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
     index: Arc<Mutex<index::ResourceIndex>>,
+    gateways: Arc<Mutex<gateway_page::GatewayCache>>,
 }
 
 /// All services, shared.
@@ -114,19 +121,34 @@ pub struct DestinationDescription {
     pub percent: f64,
 }
 
-/// A resource that changes what happens to requests of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResourceDescription {
+/// What the link to a resource's page needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+pub struct LinkedResource {
+    /// The API group. It is empty for the core kinds of Kubernetes.
+    pub group: &'static str,
     /// The kind, for example `AuthorizationPolicy`.
-    pub kind: String,
+    pub kind: &'static str,
     /// Its namespace.
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// What it does to the service's requests, in a sentence.
+}
+
+impl From<&Id> for LinkedResource {
+    fn from(Id { kind, namespace, name }: &Id) -> Self {
+        Self { group: kind.group(), kind: kind.name(), namespace: namespace.clone(), name: name.clone() }
+    }
+}
+
+/// A resource, with what it does to the requests of a service or a gateway.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+pub struct ResourceDescription {
+    /// The resource.
+    pub resource: LinkedResource,
+    /// What it does, in a sentence.
     pub effect: String,
-    /// The resource as YAML.
-    pub yaml: String,
 }
 
 impl Default for MeshDescription {
@@ -140,7 +162,7 @@ impl MeshDescription {
     /// Creates a description that follows the configuration. `newest` returns the newest configuration, or `None` until
     /// the first has been read.
     pub fn new(newest: impl Fn() -> Option<Arc<CompiledMesh>> + Send + Sync + 'static) -> Self {
-        Self { newest: Arc::new(newest), services: Arc::default(), index: Arc::default() }
+        Self { newest: Arc::new(newest), services: Arc::default(), index: Arc::default(), gateways: Arc::default() }
     }
 
     /// The cluster domain.
@@ -193,8 +215,9 @@ impl MeshDescription {
         self.indexed().map_or_default(|(compiled, by_host)| routes::to(&compiled, &by_host, host))
     }
 
-    /// The resources that apply to the service with this host name: routes, policies, settings.
-    pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
+    /// The resources that apply to the service with this host name: routes, policies, settings. They include the
+    /// policies of those `gateways` that route to the service.
+    pub fn resources(&self, host: &str, gateways: &[Proxy]) -> Vec<ResourceDescription> {
         let Some((compiled, by_host)) = self.indexed() else { return Vec::new() };
         let Some(host) = compiled.registry.first(host) else { return Vec::new() };
         let subject = DescribedService::new(&compiled, &by_host, host);
@@ -203,12 +226,24 @@ impl MeshDescription {
             compiled.snapshot.iter().filter(|stored| !has_routes(stored) || subject.may_concern(stored.id()));
         let effects = candidates
             .filter_map(|stored| Some((stored, subject.effect_of(stored, &routes::served(&translator, stored))?)));
-        effects.map(|(stored, effect)| resource(stored, effect)).collect()
+        let mut effects: Vec<_> = effects.collect();
+        let entrances: Vec<_> = effects.iter().map(|(stored, _)| *stored).collect();
+        for gateway in gateways.iter().map(|gateway| complete_proxy(&compiled.snapshot, gateway)) {
+            if entrances.iter().any(|stored| gateways::is_served_by(&compiled, stored, &gateway)) {
+                effects.extend(subject.effects_at(&gateway));
+            }
+        }
+        let mut seen = BTreeSet::new();
+        effects.retain(|(stored, _)| seen.insert(stored.id()));
+        effects
+            .into_iter()
+            .map(|(stored, effect)| ResourceDescription { resource: stored.id().into(), effect })
+            .collect()
     }
 
     /// At most `max` resources whose names contain `text`, in lower case.
     /// `is_in_scope` selects their namespaces.
-    pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<resources::Id> {
+    pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<Id> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let ids = compiled.snapshot.iter().map(|stored| stored.id());
         ids.filter(|id| id.name.contains(text) && is_in_scope(&id.namespace)).take(max).cloned().collect()
@@ -270,18 +305,6 @@ fn peers<'a>(host: &'a Host, compiled: &'a CompiledMesh) -> impl Iterator<Item =
         version: format!("cluster {}", peer.name()),
         addresses: peer.gateways().iter().map(|gateway| gateway.address.clone()).collect(),
     })
-}
-
-fn resource(stored: &StoredResource, effect: String) -> ResourceDescription {
-    let id = stored.id();
-    let document = stored.resource.redacted_document();
-    ResourceDescription {
-        kind: id.kind.name().to_owned(),
-        namespace: id.namespace.clone(),
-        name: id.name.clone(),
-        effect,
-        yaml: serde_saphyr::to_string(&document).unwrap_or_default(),
-    }
 }
 
 #[cfg(test)]

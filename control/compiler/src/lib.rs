@@ -40,8 +40,9 @@ pub use compile::{
 };
 pub use confine::refusals;
 pub use describe::{
-    DestinationDescription, EndpointDescription, MeshDescription, PortDescription, ResourceDescription, ResourceFault,
-    RolloutDescription, ServiceDescription, SplitDescription,
+    CertificateDescription, DestinationDescription, EndpointDescription, GatewayDescription, LinkedResource,
+    ListenerDescription, MeshDescription, PolicyDescription, PortDescription, ResourceDescription, ResourceFault,
+    RolloutDescription, RouteDescription, ServiceDescription, SplitDescription,
 };
 pub use encode::{
     endpoints::TLS_MODE_LABEL,

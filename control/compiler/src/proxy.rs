@@ -37,6 +37,7 @@ pub enum NodeType {
 
 /// The properties of a proxy that its configuration depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent of each other")]
 pub struct Proxy {
     /// The ID of its xDS node.
     pub id: String,
@@ -69,6 +70,8 @@ pub struct Proxy {
     /// Whether it gets the filters of a TLS port once, and each server name separately: a built-in gateway from release
     /// 0.5 on.
     pub shares_filters: bool,
+    /// Whether its compiled routes keep their model. Only a description needs that, and no real proxy pays for it.
+    pub(crate) keeps_model: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
@@ -128,6 +131,7 @@ impl Proxy {
             has_filter_chain: false,
             uses_vhds: false,
             shares_filters: false,
+            keeps_model: false,
             trusted_proxies: None,
             secrets_dir: None,
             agent_cluster: None,
@@ -207,6 +211,7 @@ impl Proxy {
             },
             shares_filters: (client, node_type) == (Client::BuiltIn, NodeType::Gateway)
                 && node.client_features.iter().any(|feature| feature == SERVER_NAMES_FEATURE),
+            keeps_model: false,
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),

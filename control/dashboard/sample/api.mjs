@@ -1,6 +1,6 @@
 // Serves the API of app/api.generated.ts from a sample mesh.
 import { changes, rollouts } from "./changes.mjs";
-import { appliedResources, splits } from "./details.mjs";
+import { appliedResources, gateway, splits } from "./details.mjs";
 import { ONSET } from "./mesh.mjs";
 import { alerts } from "./problems.mjs";
 import { recorded, trace } from "./requests.mjs";
@@ -164,6 +164,7 @@ function servicePage(mesh, id, until, query) {
     host: `${name}.${namespace}.svc.cluster.local`,
     ports: [{ name: "main", number: 9080, protocol: requestsPerSecond > 0 ? "HTTP" : "TCP" }],
     isGateway,
+    gateway: isGateway ? gateway(one, route, query.get("filter") ?? "") : null,
     series: series(served, until, Number(query.get("seconds") ?? 900)),
     callers: neighbours(received, "from"),
     callees: neighbours(sent, "to"),
@@ -176,7 +177,7 @@ function servicePage(mesh, id, until, query) {
       .map(([status, share]) => ({ status, requests: Math.round(requestsPerSecond * 0.6 * share) }))
       .filter(({ requests }) => requests > 0),
     splits: splits(one, route),
-    resources: appliedResources(one),
+    resources: isGateway ? [] : appliedResources(one),
     instances: isGateway ? [] : one.versions.map(instance),
     objectives: objectives.filter((objective) => objective.service.startsWith(`${name}.${namespace}.`)),
   };

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use compiler::{GatewayDescription, ResourceDescription};
 use observe::{
     AlertState, DeliveryState, MemberRole, PeerDescription, Severity, SloState,
     diagnosis::{Health, Incident, NodeKind},
@@ -228,12 +229,14 @@ pub(crate) struct Service {
     pub(crate) callers: Vec<Neighbour>,
     pub(crate) callees: Vec<Neighbour>,
     pub(crate) is_gateway: bool,
-    /// Requests that match no route of a resource are in none of them.
+    /// The configuration of a gateway, while one of its proxies is connected.
+    pub(crate) gateway: Option<GatewayDescription>,
+    /// Requests that match no route of a resource are in none of them. With `gateway`, only its routes are listed.
     pub(crate) routes: Vec<RouteStats>,
     pub(crate) grpc_methods: Vec<RouteStats>,
     pub(crate) statuses: Vec<StatusCount>,
     pub(crate) splits: Vec<Split>,
-    pub(crate) resources: Vec<AppliedResource>,
+    pub(crate) resources: Vec<ResourceDescription>,
     pub(crate) instances: Vec<Instance>,
     pub(crate) objectives: Vec<Objective>,
 }
@@ -329,19 +332,6 @@ pub(crate) struct SplitDestination {
     pub(crate) name: String,
     pub(crate) configured_percent: f64,
     pub(crate) observed_percent: Option<f64>,
-}
-
-/// A resource that changes what happens to requests of this service.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct AppliedResource {
-    pub(crate) kind: String,
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    /// What it does here, in a sentence.
-    pub(crate) effect: String,
-    /// The resource as YAML.
-    pub(crate) yaml: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -696,6 +686,7 @@ pub(crate) struct InclusionProof {
 mod tests {
     use std::{env, fs};
 
+    use compiler::{CertificateDescription, LinkedResource, ListenerDescription, PolicyDescription, RouteDescription};
     use observe::{PeeringState, diagnosis::IncidentNode};
     use ts_rs::{Config, TS};
 
@@ -741,7 +732,13 @@ mod tests {
             declaration::<Neighbour>(),
             declaration::<Split>(),
             declaration::<SplitDestination>(),
-            declaration::<AppliedResource>(),
+            declaration::<LinkedResource>(),
+            declaration::<ResourceDescription>(),
+            declaration::<GatewayDescription>(),
+            declaration::<ListenerDescription>(),
+            declaration::<CertificateDescription>(),
+            declaration::<RouteDescription>(),
+            declaration::<PolicyDescription>(),
             declaration::<Instance>(),
             declaration::<InstanceState>(),
             declaration::<Objective>(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::{Path, Query, State};
-use compiler::ServiceDescription;
+use compiler::{Client, GatewayDescription, Proxy, ServiceDescription};
 use control::Namespaces;
 use http::StatusCode;
 use observe::{
@@ -22,8 +22,8 @@ use crate::{
     json::ApiQuery,
     parameters::{Parameters, TimeParameters},
     responses::{
-        AppliedResource, Instance, InstanceState, Neighbour, Port, RouteStats, Service, ServiceSummary, Services,
-        StatusCount, TrafficStats,
+        Instance, InstanceState, Neighbour, Port, RouteStats, Service, ServiceSummary, Services, StatusCount,
+        TrafficStats,
     },
     series::{series, steps},
     split::splits,
@@ -51,6 +51,8 @@ pub(crate) struct ServiceParameters {
     until: u64,
     seconds: Option<u32>,
     instance: String,
+    /// Selects the routes of a gateway by a part of their host, or of their resource's name.
+    filter: String,
 }
 
 pub(crate) async fn service(
@@ -59,11 +61,12 @@ pub(crate) async fn service(
     api_query: ApiQuery,
     parameters: Parameters<ServiceParameters>,
 ) -> HandlerResult {
-    let Query(ServiceParameters { until, seconds, instance }) = parameters?;
+    let Query(ServiceParameters { until, seconds, instance, filter }) = parameters?;
     let time = TimeParameters { until, seconds };
     let describe = async {
         let service =
-            Box::pin(state.service(&api_query.visible, &name, &instance, time.range(60), time.range(900))).await?;
+            Box::pin(state.service(&api_query.visible, &name, &instance, &filter, time.range(60), time.range(900)))
+                .await?;
         service.ok_or_else(|| {
             let text = format!("there is no service {}/{}, and no requests to it", name.0, name.1);
             ApiError::new(StatusCode::NOT_FOUND, text)
@@ -85,6 +88,7 @@ impl DashboardState {
         visible: &Namespaces,
         name: &NamespacedName,
         instance: &str,
+        filter: &str,
         tables: TimeRange,
         charts: TimeRange,
     ) -> Result<Option<Service>, Status> {
@@ -133,7 +137,15 @@ impl DashboardState {
         let inbound = if instance.is_empty() { &all } else { &served };
         let inbound = inbound.iter().filter(|((_, to), _)| is_node(to)).map(|((from, _), edge)| (from, edge));
         let outbound = all.iter().filter(|((from, _), _)| is_node(from)).map(|((_, to), edge)| (to, edge));
-        let (grpc_methods, routes) = routes(by_route.edges.iter().filter(is_served), view.traffic.seconds);
+        let (grpc_methods, mut routes) = routes(by_route.edges.iter().filter(is_served), view.traffic.seconds);
+        let gateways = gateways(&view);
+        let gateway = match gateways.get(&node) {
+            Some(proxy) => self.gateway(proxy.clone(), visible, filter).await?,
+            None => None,
+        };
+        if let Some(gateway) = &gateway {
+            routes.retain(|observed| gateway.routes.iter().any(|route| route.label == observed.name));
+        }
         let statuses = statuses(&received);
         let mut health = ServiceHealth::new(&view, &node, received);
         if !instance.is_empty() {
@@ -146,31 +158,46 @@ impl DashboardState {
             callers: neighbours(&view, inbound, |caller| view.diagnosis.edge(caller, &node)),
             callees: neighbours(&view, outbound, |callee| view.diagnosis.edge(&node, callee)),
             is_gateway,
+            gateway,
             routes,
             grpc_methods,
             statuses,
             splits: splits(&configured, &host, &history, &by_route.edges),
-            resources: self.resources(&host),
+            resources: self.description.resources(&host, &Vec::from_iter(gateways.into_values())),
             instances: instances(&view, name, &host),
             objectives: telemetry::objectives(&self.observer, visible, Some(&host)).await,
             host,
         };
         service.splits.retain(|split| visible.contains(&split.namespace));
-        service.resources.retain(|resource| visible.contains(&resource.namespace));
+        service.resources.retain(|applied| visible.contains(&applied.resource.namespace));
         Ok(Some(service))
     }
 
-    fn resources(&self, host: &str) -> Vec<AppliedResource> {
-        let resources = self.description.resources(host).into_iter();
-        let resource = |one: compiler::ResourceDescription| AppliedResource {
-            kind: one.kind,
-            namespace: one.namespace,
-            name: one.name,
-            effect: one.effect,
-            yaml: one.yaml,
-        };
-        resources.map(resource).collect()
+    /// The configuration of a gateway. A user gets only the parts of the visible namespaces.
+    async fn gateway(
+        &self,
+        proxy: Proxy,
+        visible: &Namespaces,
+        filter: &str,
+    ) -> Result<Option<GatewayDescription>, Status> {
+        let description = self.description.clone();
+        let visible = visible.clone();
+        let filter = filter.trim().to_lowercase();
+        let describe = move || description.gateway(&proxy, &|namespace| visible.contains(namespace), &filter);
+        tokio::task::spawn_blocking(describe).await.map_err(|error| Status::internal(error.to_string()))
     }
+}
+
+/// One connected proxy of each gateway.
+fn gateways(view: &MeshView) -> BTreeMap<NodeKey, Proxy> {
+    let connected = view.current_proxies().into_iter().filter_map(|proxy| {
+        let properties = proxy.gateway.clone()?;
+        let client = if properties.envoy { Client::Envoy } else { Client::BuiltIn };
+        let mut gateway = Proxy::from(properties);
+        gateway.client = client;
+        Some((view.catalog.node_of(proxy), gateway))
+    });
+    connected.collect()
 }
 
 /// The gRPC methods, whose names are paths, and the routes.

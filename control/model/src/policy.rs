@@ -238,6 +238,21 @@ impl PolicyKind {
         }
     }
 
+    /// Whether several policies of this kind all apply. Otherwise the last one in a list wins.
+    pub fn adds_up(&self) -> bool {
+        matches!(
+            self,
+            Self::RequestHeaders(_)
+                | Self::ResponseHeaders(_)
+                | Self::StatusHeaders { .. }
+                | Self::DefaultResponseHeader(..)
+                | Self::Mirror(..)
+                | Self::SourceRanges(_)
+                | Self::IdentityHeaders(_)
+                | Self::ExternalAuth(_)
+        )
+    }
+
     /// Whether the policy keeps some clients from the backend.
     pub fn restricts_access(&self) -> bool {
         self.filter_type().is_some_and(FilterType::restricts_access)
@@ -245,7 +260,7 @@ impl PolicyKind {
 
     /// The filter that enforces the policy. `None` for a policy that the router applies, and for one that only delays
     /// requests.
-    fn filter_type(&self) -> Option<FilterType> {
+    pub fn filter_type(&self) -> Option<FilterType> {
         Some(match self {
             Self::Fault(Fault { abort: Some(_), .. }) => FilterType::Fault,
             Self::Cors(Cors { sends_wildcard: false, .. }) => FilterType::Cors,

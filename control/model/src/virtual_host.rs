@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::Source;
+use crate::{HttpRoute, Source};
 
 /// The routes for the requests to some domains.
 #[derive(Clone, Debug, Default)]
@@ -42,12 +42,12 @@ pub enum Origin {
     Fallback,
 }
 
-/// An [`HttpRoute`](crate::HttpRoute) that has passed all stages of the compiler for one kind of proxy.
+/// An [`HttpRoute`] that has passed all stages of the compiler for one kind of proxy.
 #[derive(Debug, PartialEq)]
 pub struct CompiledRoute {
     /// The rule, path or annotation that the route was translated from.
     pub source: Source,
-    /// The resource of its [root](crate::HttpRoute::root), without a field.
+    /// The resource of its [root](HttpRoute::root), without a field.
     pub root: Source,
     /// The hosts of the service registry whose clusters the route needs.
     pub called_hosts: Box<[String]>,
@@ -55,6 +55,8 @@ pub struct CompiledRoute {
     pub is_unsupported: bool,
     /// What the back end has made of the route. Other stages read only its length.
     pub encoded: Box<[u8]>,
+    /// The route after its confinement. It is kept only while a gateway is compiled for its description.
+    pub model: Option<Box<HttpRoute>>,
 }
 
 /// Routes in their order. A clone shares them.

@@ -11,17 +11,18 @@ use std::{
 
 use control::{ServerEntry, store_status};
 use proto::mesh::{
-    ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, TrafficResponse, observe_client::ObserveClient,
+    ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TrafficResponse,
+    observe_client::ObserveClient,
 };
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
-use types::{Revision, names::workload_name};
+use types::{Revision, SpiffeId, names::workload_name};
 
 use crate::{
     Observer, edges,
     history::{Archive, RAW_RESOLUTION, TrafficQuery},
     inferred::convert_denials,
-    proxies::{RECONNECT_TIME, dedup_proxies, is_lost},
+    proxies::{ProxyNode, RECONNECT_TIME, dedup_proxies, is_lost},
     report::unix_time,
     states::MemberRole,
 };
@@ -99,12 +100,16 @@ impl Observer {
         if let Some(configuration) = self.clients.config_store.snapshot() {
             self.reports.lock().stop_ended_pods(&configuration);
         }
-        let proxies = self.reports.lock().observed_proxies(
+        let mut proxies = self.reports.lock().observed_proxies(
             connected,
             departed,
             &self.local_server.server.name,
             self.limits.disconnected_proxy_retention,
         );
+        for proxy in proxies.iter_mut().filter(|proxy| ProxyNode::of_proxy(proxy).kind == "gateway") {
+            let find = |state: &ProxyState| self.connected.find(&SpiffeId::parse(&state.spiffe_id).ok()?, &state.id);
+            proxy.gateway = proxy.state.as_ref().and_then(find).map(|verified| verified.as_ref().into());
+        }
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
         let unserved_gateways = self.unserved_gateways(&proxies);
         ProxiesResponse { revisions, members, proxies, backends: self.backends.states(), unserved_gateways }

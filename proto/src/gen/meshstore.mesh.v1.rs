@@ -4290,6 +4290,9 @@ pub struct ObservedProxy {
     /// The `owner` of its workload.
     #[prost(string, tag = "12")]
     pub owner: ::prost::alloc::string::String,
+    /// What the configuration of a connected gateway depends on. A member of release 0.4.0 does not set it.
+    #[prost(message, optional, tag = "13")]
+    pub gateway: ::core::option::Option<ProxyProperties>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxiesResponse {

@@ -24,9 +24,12 @@ try {
   await showsAChangedRoute(page);
   await showsLiveRequests(page);
   await showsTheHistory(page);
+  await showsTheGateway(page);
+  await showsTheApiClients(page);
   await showsAFailure(page);
   await listsTheHosts(page);
   await listsTheAlert(page);
+  await opensTheBook(page);
   await fitsAPhone(page);
   await driveSample(page);
   if (problems.length > 0) throw new Error(problems.join("\n"));
@@ -105,6 +108,8 @@ async function showsLiveRequests(page) {
   await page.getByRole("option", { name: id }).click(TIMEOUT);
   await page.getByRole("heading", { level: 1, name: "Request" }).waitFor(TIMEOUT);
   step("search finds a recorded request by its ID");
+  await page.getByRole("list", { name: "Trace" }).getByText(/^productpage/).first().waitFor(TIMEOUT);
+  step("the request has a trace");
 }
 
 async function showsTheHistory(page) {
@@ -113,6 +118,32 @@ async function showsTheHistory(page) {
   await newest.getByText(/live on \d+ proxies/).click(TIMEOUT);
   await newest.locator("ins").filter({ hasText: "10" }).first().waitFor(TIMEOUT);
   step("the history shows the changed route with its diff, live on all proxies");
+}
+
+async function showsTheGateway(page) {
+  await page.evaluate(() => (location.hash = "#/service/default/bookinfo-gateway"));
+  await page.getByRole("table", { name: "Listeners" }).getByRole("cell", { name: "HTTP", exact: true }).waitFor(TIMEOUT);
+  const route = page.locator(".route", { hasText: "path is /productpage" });
+  await route.getByText(/Authorization.*API product.*to productpage.default:9080/).waitFor(TIMEOUT);
+  await route.getByText(/\/s · .* errors/).waitFor(TIMEOUT);
+  await checkAccessibility(page);
+  step("the gateway's page shows its route, with the policies in their order and the traffic");
+}
+
+async function showsTheApiClients(page) {
+  await page.getByRole("link", { name: "APIs", exact: true }).click();
+  await page.getByRole("table", { name: "Usage" }).getByText("library").first().waitFor(TIMEOUT);
+  step("the APIs page shows the usage of a client");
+}
+
+async function opensTheBook(page) {
+  await page.getByRole("link", { name: "docs/tasks/alerts.md" }).click(TIMEOUT);
+  await page.getByRole("link", { name: "Contents" }).click(TIMEOUT);
+  await page.getByRole("main").getByRole("link", { name: /^Dashboard and/ }).click(TIMEOUT);
+  await page.getByRole("img", { name: /routes of a gateway/ }).evaluate((image) => image.decode());
+  await checkAccessibility(page);
+  await page.getByRole("navigation").getByRole("link", { name: "Dashboard" }).click();
+  step("a reference to the book is a link, and the member serves the book");
 }
 
 async function showsAFailure(page) {
@@ -140,13 +171,14 @@ async function listsTheHosts(page) {
   await page.getByRole("link", { name: "Hosts", exact: true }).click();
   await page.getByRole("searchbox", { name: /^Filter by host/ }).fill("productpage", TIMEOUT);
   await page.getByRole("table", { name: "Hosts" }).getByRole("link", { name: /^productpage/ }).first().waitFor(TIMEOUT);
+  await page.getByText("productpage-vm").waitFor(TIMEOUT);
   await checkAccessibility(page);
   step("the Hosts page finds the host of an instance");
 }
 
 async function fitsAPhone(page) {
   await page.setViewportSize({ width: 400, height: 800 });
-  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/hosts", "#/alerts", "#/changes", "#/mesh"]) {
+  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/service/default/bookinfo-gateway", "#/hosts", "#/alerts", "#/changes", "#/mesh"]) {
     await page.evaluate((hash) => (location.hash = hash), path);
     await page.getByRole("heading", { level: 1 }).waitFor({ state: "attached", ...TIMEOUT });
     const width = await page.evaluate(() => document.documentElement.scrollWidth);

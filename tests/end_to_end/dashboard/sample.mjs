@@ -10,7 +10,7 @@ import { checkAccessibility, silencesAProblem, step, TIMEOUT } from "./steps.mjs
 const DEV = new URL("../../../control/dashboard/dev.mjs", import.meta.url).pathname;
 
 export async function driveSample(page) {
-  await onSample(page, [], [namesTheIncidents, filtersTheGraph, opensTheTrace, choosesATimeRange, opensTheRevision]);
+  await onSample(page, [], [namesTheIncidents, filtersTheGraph, opensTheTrace, choosesATimeRange, opensTheRevision, filtersTheRoutes]);
   await onSample(page, ["--services", "60"], [isReadable]);
   await onSample(page, ["--services", "60", "--one-namespace"], [isReadable]);
   await page.emulateMedia({ colorScheme: "light" });
@@ -147,6 +147,16 @@ async function marksTheCauses(page) {
   await page.locator(".requests summary", { hasText: "503" }).first().waitFor(TIMEOUT);
   await page.goBack();
   step("only causes have a tag, and an external cause links to its failed requests");
+}
+
+async function filtersTheRoutes(page) {
+  await page.evaluate(() => (location.hash = "#/service/edge/ingress"));
+  await page.getByRole("table", { name: "Certificates" }).getByText(/^expired/).waitFor(TIMEOUT);
+  await checkAccessibility(page);
+  await page.getByRole("searchbox", { name: "Filter by host or resource" }).pressSequentially("api");
+  await page.getByText("path starts with /admin").waitFor({ state: "detached", ...TIMEOUT });
+  await page.getByText("path starts with /v1").waitFor(TIMEOUT);
+  step("a gateway's page marks an expired certificate, and filters its routes");
 }
 
 async function opensTheHost(page) {

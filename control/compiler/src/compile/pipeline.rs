@@ -21,7 +21,7 @@ use types::names::{CLOSED_OUTBOUND_LISTENER, ClusterName};
 use super::findings::Findings;
 use crate::{
     attach::{self, rollouts, route_settings},
-    confine::{Confinement, HostOwners},
+    confine::{Confined, Confinement, HostOwners},
     encode::{
         self,
         listeners::EncodedListeners,
@@ -34,12 +34,12 @@ use crate::{
     translate::istio,
 };
 
-/// Attaches the policies of a proxy to its listeners, closes what it cannot enforce, confines them, and encodes them.
-pub(super) fn listeners(
+/// Attaches the policies of a proxy to its listeners, closes what it cannot enforce, and confines them.
+pub(super) fn confined_listeners(
     mut listeners: Vec<Listener>,
     context: &MeshContext,
     proxy: &Proxy,
-) -> (EncodedListeners, Findings) {
+) -> (Vec<Confined<Listener>>, Findings) {
     let mut findings = Findings::default();
     if proxy.node_type == NodeType::Gateway {
         let owners = HostOwners::of(context, proxy);
@@ -56,8 +56,17 @@ pub(super) fn listeners(
         }
         findings.ignored.add_all(listener.close_unsupported(proxy.client).iter().filter_map(reported_name));
     }
+    (Confinement::of(context, proxy).listeners(listeners), findings)
+}
+
+/// Encodes the [`confined_listeners`] of a proxy.
+pub(super) fn listeners(
+    listeners: Vec<Listener>,
+    context: &MeshContext,
+    proxy: &Proxy,
+) -> (EncodedListeners, Findings) {
+    let (mut listeners, mut findings) = confined_listeners(listeners, context, proxy);
     let confinement = Confinement::of(context, proxy);
-    let mut listeners = confinement.listeners(listeners);
     let mut calls_any_host = false;
     for filter in listeners.iter().flat_map(|listener| &listener.filters) {
         match (&filter.closed, &*filter.kind) {
@@ -188,6 +197,7 @@ impl<'a> Pipeline<'a> {
                 called_hosts: registry_hosts(route.called_destinations()).cloned().collect(),
                 is_unsupported,
                 encoded: routes::encode(&route, &defaults),
+                model: proxy.keeps_model.then(|| Box::new(route.clone())),
             })
         };
         routes.into_iter().map(compile).collect()

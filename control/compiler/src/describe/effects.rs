@@ -1,14 +1,17 @@
 //! What a resource does to the requests of a service, in one sentence.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
+    slice,
     sync::Arc,
 };
 
-use model::{HttpRoute, Policy, PolicyKind, Routes};
+use model::{HttpRoute, Placement, Policy, PolicyKind, RouteSelector, Routes};
 use resources::{
-    GoDuration, Id, MESH, ROOT_NAMESPACE, Spec, StoredResource, covers,
+    GoDuration, Id, MESH, ROOT_NAMESPACE, Spec, StoredResource, covers, intersection,
     kinds::{
+        api::ApiProduct,
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
         destination_rule::{ClientTlsMode, DestinationRule, LoadBalancerSettings, SimpleLb, TrafficPolicy},
         gateway::{Gateway, Server, gateway_id},
@@ -17,7 +20,9 @@ use resources::{
         peer_authentication::{MutualTlsMode, PeerAuthentication},
         policy_scope::Scope,
         proxy_settings::ProxySettings,
+        rate_limit::RateLimit,
         request_authentication::RequestAuthentication,
+        route_settings::RouteSettings,
         service_export::ServiceExport,
         sidecar::{OutboundTrafficMode, Sidecar},
         telemetry::{ProviderRef, Telemetry},
@@ -27,26 +32,32 @@ use resources::{
 };
 
 use super::{
-    gateway_api,
+    gateway_api, policies,
     routes::{self, RoutesByHost},
 };
 use crate::{
+    attach::route_settings::{self, Settings},
     compile::CompiledMesh,
     mesh::{
         EndpointSource, Host,
+        gateway_api::Resolver,
         policies::{applies_to, selector_applies_to},
         rollouts::state_of_host,
     },
-    translate::Translator,
+    proxy::Proxy,
+    translate::{Translator, is_from},
 };
 
 /// A service for which the effects of resources are described.
 pub(super) struct DescribedService<'a> {
     compiled: &'a CompiledMesh,
     host: &'a Host,
-    /// The labels of its workloads. Without workloads, those that it selects them by.
+    /// The namespace of the proxies whose policies are described: those of its workloads, or a gateway.
+    namespace: &'a str,
+    /// The labels of those proxies. Without workloads, those that it selects them by.
     labels: Vec<&'a BTreeMap<String, String>>,
     by_host: &'a RoutesByHost,
+    incoming: OnceCell<Vec<HttpRoute>>,
 }
 
 impl<'a> DescribedService<'a> {
@@ -55,7 +66,30 @@ impl<'a> DescribedService<'a> {
         if let (true, EndpointSource::Selector(selector)) = (labels.is_empty(), &host.source) {
             labels.push(selector);
         }
-        Self { compiled, host, labels, by_host }
+        Self { compiled, host, namespace: host.namespace(), labels, by_host, incoming: OnceCell::new() }
+    }
+
+    /// The policies of a gateway that routes to the service, each with its effect.
+    pub(super) fn effects_at(&self, gateway: &Proxy) -> Vec<(&'a Arc<StoredResource>, String)> {
+        let at_gateway = DescribedService {
+            namespace: &gateway.namespace,
+            labels: vec![&gateway.labels],
+            incoming: self.incoming.clone(),
+            ..*self
+        };
+        let effect = |stored| Some((stored, format!("At the gateway: {}", at_gateway.proxy_policy(stored)?)));
+        self.compiled.snapshot.iter().filter_map(effect).collect()
+    }
+
+    /// The HTTP routes of all resources that forward to the service.
+    fn incoming(&self) -> &[HttpRoute] {
+        self.incoming.get_or_init(|| {
+            let translator = Translator::new(self.compiled);
+            let resources = routes::resources_of(self.by_host, &self.host.name);
+            let resources = resources.filter_map(|id| self.compiled.snapshot.get(id));
+            let all = resources.flat_map(|stored| routes::served(&translator, stored).http);
+            all.filter(|route| RouteSelector::Backend(&self.host.name).selects(route)).collect()
+        })
     }
 
     /// Whether a resource has a route for the service or to it. This saves translating the routes of all others.
@@ -80,18 +114,14 @@ impl<'a> DescribedService<'a> {
             Spec::DestinationRule(rule) => self.destination_rule(stored, rule),
             Spec::Gateway(gateway) => self.gateway(stored, gateway),
             Spec::PeerAuthentication(policy) => self.peer_authentication(stored, policy),
-            Spec::RequestAuthentication(policy) => self.request_authentication(stored, policy),
-            Spec::AuthorizationPolicy(policy) => self.authorization_policy(stored, policy),
-            Spec::RateLimit(limit) => self.applies(stored, limit.targets()).then(|| {
-                let unit = limit.unit.name().to_lowercase();
-                let scope = if limit.enforcement().is_global { "all proxies together" } else { "each proxy" };
-                format!("Limits {unit} to {}, for {scope}.", limit.rate().summary())
-            }),
+            Spec::RequestAuthentication(_)
+            | Spec::AuthorizationPolicy(_)
+            | Spec::RateLimit(_)
+            | Spec::ProxySettings(_)
+            | Spec::TrafficExtension(_) => self.proxy_policy(stored),
+            Spec::RouteSettings(settings) => self.route_settings(stored, settings),
+            Spec::ApiProduct(product) => self.api_product(product),
             Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
-            Spec::ProxySettings(settings) => self.proxy_settings(stored, settings),
-            Spec::TrafficExtension(extension) => {
-                self.applies(stored, extension.scope()).then(|| "Runs a Lua script on matching requests.".to_owned())
-            }
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Rollout(_) => state_of_host(&self.compiled.snapshot, self.host)
                 .filter(|_| stored.fqdn(&stored.id().name) == self.host.name)
@@ -115,7 +145,6 @@ impl<'a> DescribedService<'a> {
             | Spec::NodeAddresses(_)
             | Spec::GatewayClass(_)
             | Spec::IngressClass(_)
-            | Spec::RouteSettings(_)
             | Spec::SingleSignOn(_)
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)
@@ -129,7 +158,6 @@ impl<'a> DescribedService<'a> {
             | Spec::RegistrationEntry(_)
             | Spec::HostGrant(_)
             | Spec::StoreGrant(_)
-            | Spec::ApiProduct(_)
             | Spec::ApiClient(_)
             | Spec::ApiKey(_)
             | Spec::EditorGrant(_)
@@ -137,6 +165,56 @@ impl<'a> DescribedService<'a> {
             | Spec::EndpointSlice(_)
             | Spec::Endpoints(_) => None,
         }
+    }
+
+    /// The effect of a policy that selects proxies, and that works alike in a sidecar and in a gateway.
+    fn proxy_policy(&self, stored: &Arc<StoredResource>) -> Option<String> {
+        match &stored.own().resource.spec {
+            Spec::RequestAuthentication(policy) => self.request_authentication(stored, policy),
+            Spec::AuthorizationPolicy(policy) => self.authorization_policy(stored, policy),
+            Spec::RateLimit(limit) => self.rate_limit(stored, limit),
+            Spec::ProxySettings(settings) => self.proxy_settings(stored, settings),
+            Spec::TrafficExtension(extension) => {
+                self.applies(stored, extension.scope()).then(|| "Runs a Lua script on matching requests.".to_owned())
+            }
+            _ => None,
+        }
+    }
+
+    fn rate_limit(&self, stored: &StoredResource, limit: &RateLimit) -> Option<String> {
+        let names = limit.route_names(&stored.id().namespace);
+        let selects = |name: &String| self.incoming().iter().any(|route| RouteSelector::Name(name).selects(route));
+        let applies = self.applies(stored, limit.targets()) && (names.is_empty() || names.iter().any(selects));
+        let unit = limit.unit.name().to_lowercase();
+        let scope = if limit.enforcement().is_global { "all proxies together" } else { "each proxy" };
+        applies.then(|| format!("Limits {unit} to {}, for {scope}.", limit.rate().summary()))
+    }
+
+    fn route_settings(&self, stored: &StoredResource, spec: &RouteSettings) -> Option<String> {
+        let namespace = &stored.id().namespace;
+        let mut targets = spec.target_refs.iter().map(|target| route_settings::selector(target, namespace));
+        let route = targets.find_map(|target| self.incoming().iter().find(|route| target.selects(route)))?;
+        let resolver = Resolver::of(self.compiled);
+        let at = |gateway| Placement { gateway, port: 0, namespace, labels: &stored.resource.labels };
+        // A sidecar gets no protections, so the sentence names those apart from the other policies.
+        let protections = match (Settings { stored, spec }).protections(resolver, at("*")) {
+            Ok(protections) => protections,
+            Err(reason) => return Some(format!("Closes its routes at gateways: {}.", reason.message)),
+        };
+        let attached = route_settings::apply(vec![route.clone()], resolver, at(MESH)).flat_map(|route| route.policies);
+        let others: Vec<_> = attached.filter(|policy| is_from(&policy.source, stored.id())).collect();
+        let parts = [(protections, " at gateways"), (others, "")].into_iter().filter(|(all, _)| !all.is_empty());
+        let parts: Vec<_> = parts.map(|(all, place)| format!("{}{place}", policies::names(&all))).collect();
+        (!parts.is_empty()).then(|| format!("Adds to its routes: {}.", parts.join("; ")))
+    }
+
+    fn api_product(&self, product: &ApiProduct) -> Option<String> {
+        let routed = || self.incoming().iter().flat_map(|route| route.hosts.iter());
+        let hosts = product.hosts.iter().filter(|own| routed().any(|host| intersection(own, host).is_some()));
+        let hosts: Vec<_> = hosts.map(String::as_str).collect();
+        let verb = if product.dry_run { "Dry run, not enforced: requires" } else { "Requires" };
+        (!hosts.is_empty())
+            .then(|| format!("{verb} the credentials of an API client for {}, at gateways.", hosts.join(", ")))
     }
 
     fn declaration(&self, stored: &Arc<StoredResource>) -> Option<String> {
@@ -159,7 +237,7 @@ impl<'a> DescribedService<'a> {
         }
         let mut seen = BTreeSet::new();
         let settings: Vec<_> =
-            routes.http.iter().flat_map(route_settings).filter(|one| seen.insert(one.clone())).collect();
+            routes.http.iter().flat_map(notable_settings).filter(|one| seen.insert(one.clone())).collect();
         let local = format!(".{}.svc.{}", self.host.namespace(), self.compiled.snapshot.domain);
         let hosts: Vec<_> = hosts.into_iter().map(|host| host.strip_suffix(&local).unwrap_or(host)).collect();
         let hosts = if hosts == ["*"] { "all hosts".to_owned() } else { hosts.join(", ") };
@@ -316,9 +394,7 @@ impl<'a> DescribedService<'a> {
 
     /// Whether a policy applies to one of the workloads.
     fn applies(&self, policy: &StoredResource, scope: Scope<'_>) -> bool {
-        self.labels
-            .iter()
-            .any(|labels| applies_to(scope, policy, &self.compiled.snapshot, self.host.namespace(), labels))
+        self.labels.iter().any(|labels| applies_to(scope, policy, &self.compiled.snapshot, self.namespace, labels))
     }
 }
 
@@ -335,7 +411,7 @@ fn services_at<'a>(
 }
 
 /// The notable policies of a route, and its action unless that forwards.
-fn route_settings(route: &HttpRoute) -> impl Iterator<Item = String> {
+fn notable_settings(route: &HttpRoute) -> impl Iterator<Item = String> {
     let of_policy = |policy: &Policy| {
         let name = match &*policy.kind {
             PolicyKind::Timeout(limit) if !limit.is_zero() => {
@@ -347,6 +423,7 @@ fn route_settings(route: &HttpRoute) -> impl Iterator<Item = String> {
             PolicyKind::RequestHeaders(_) | PolicyKind::ResponseHeaders(_) | PolicyKind::StatusHeaders { .. } => {
                 "header manipulation"
             }
+            kind if kind.restricts_access() => return Some(policies::names(slice::from_ref(policy))),
             _ => return None,
         };
         Some(name.to_owned())

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ingress_nginx::settings;
 use resources::{
-    Id, Kind,
+    Id, Kind, StoredResource,
     kinds::{gateway::Gateway, gateway_api::KubernetesGateway, ingress::Ingress, workload_entry::WorkloadEntry},
     selects,
 };
@@ -13,7 +13,8 @@ use super::MeshDescription;
 use crate::{
     NodeType, Proxy, Snapshot,
     mesh::{
-        gateway_api::gateway_of,
+        Mesh,
+        gateway_api::{Resolver, gateway_of},
         gateway_deployments::{is_served, listener_error},
         ingress::{Class, has_certificate},
         istio_gateways::serves,
@@ -24,27 +25,7 @@ impl MeshDescription {
     /// The Gateways that have a listener which accepts no connections, each with the reason. `namespaces`: where
     /// gateway proxies run. A Gateway of Istio takes its Secrets from there.
     pub fn broken_gateways(&self, namespaces: &BTreeSet<&str>) -> Vec<(Id, String)> {
-        let Some(compiled) = self.compiled() else { return Vec::new() };
-        let snapshot = &compiled.snapshot;
-        let of_istio = snapshot.all::<Gateway>().filter_map(|(stored, gateway)| {
-            let missing = missing_secret(snapshot, gateway, namespaces)?;
-            let reason =
-                format!("the namespace of its proxy has no Secret {missing} with the certificates that it needs");
-            Some((stored.id().clone(), reason))
-        });
-        let served = snapshot.all::<KubernetesGateway>().filter(|(stored, _)| is_served(&compiled, stored.id()));
-        let ingresses = snapshot.all::<Ingress>().filter_map(|(stored, _)| {
-            let mut secrets = Class::of_ingress(snapshot, stored)?
-                .serve(stored)
-                .filter(|one| !one.annotations.value(settings::SSL_PASSTHROUGH))?
-                .certificates();
-            let (_, missing) = secrets.find(|(_, secret)| !has_certificate(snapshot, secret))?;
-            Some((stored.id().clone(), format!("there is no {missing} with its certificate")))
-        });
-        of_istio
-            .chain(ingresses)
-            .chain(served.filter_map(|(stored, _)| Some((stored.id().clone(), listener_error(&compiled, stored)?))))
-            .collect()
+        self.compiled().map_or_default(|compiled| broken(&compiled, namespaces))
     }
 
     /// The Gateways of both APIs, and the classes with Ingresses, that none of `proxies` serves. Gateways of another
@@ -73,6 +54,46 @@ impl MeshDescription {
             })
             .collect();
         of_istio.chain(of_gateway_api).chain(classes).collect()
+    }
+}
+
+/// As [`MeshDescription::broken_gateways`].
+pub(super) fn broken(mesh: &Mesh, namespaces: &BTreeSet<&str>) -> Vec<(Id, String)> {
+    let snapshot = &mesh.snapshot;
+    let of_istio = snapshot.all::<Gateway>().filter_map(|(stored, gateway)| {
+        let missing = missing_secret(snapshot, gateway, namespaces)?;
+        let reason = format!("the namespace of its proxy has no Secret {missing} with the certificates that it needs");
+        Some((stored.id().clone(), reason))
+    });
+    let served = snapshot.all::<KubernetesGateway>().filter(|(stored, _)| is_served(mesh, stored.id()));
+    let ingresses = snapshot.all::<Ingress>().filter_map(|(stored, _)| {
+        let mut secrets = Class::of_ingress(snapshot, stored)?
+            .serve(stored)
+            .filter(|one| !one.annotations.value(settings::SSL_PASSTHROUGH))?
+            .certificates();
+        let (_, missing) = secrets.find(|(_, secret)| !has_certificate(snapshot, secret))?;
+        Some((stored.id().clone(), format!("there is no {missing} with its certificate")))
+    });
+    of_istio
+        .chain(ingresses)
+        .chain(served.filter_map(|(stored, _)| Some((stored.id().clone(), listener_error(mesh, stored)?))))
+        .collect()
+}
+
+/// Whether a gateway proxy serves a Gateway of either API, a `ListenerSet` or an Ingress. It serves no other kind.
+pub(super) fn is_served_by(mesh: &Mesh, stored: &StoredResource, proxy: &Proxy) -> bool {
+    let Proxy { namespace, labels, .. } = proxy;
+    let snapshot = &mesh.snapshot;
+    match stored.id().kind {
+        Kind::Gateway => stored.spec().is_some_and(|gateway| serves(snapshot, proxy, stored, gateway)),
+        Kind::KubernetesGateway | Kind::ListenerSet => {
+            let gateway = Resolver::of(mesh).parent(stored).map_or(stored.id(), |parent| parent.gateway_id);
+            gateway_of(snapshot, namespace, labels).is_some_and(|(own, _)| own.id() == gateway)
+        }
+        Kind::Ingress => {
+            Class::of_proxy(snapshot, namespace, labels).is_some_and(|class| class.serve(stored).is_some())
+        }
+        _ => false,
     }
 }
 

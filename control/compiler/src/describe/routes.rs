@@ -1,6 +1,6 @@
 //! The routes to a service, as text.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt::Display};
 
 use model::{Backend, HttpMatch, HttpRoute, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
 use resources::{Id, Kind, StoredResource};
@@ -76,13 +76,17 @@ fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
         route.backends().iter().filter_map(Backend::destination).any(|to| is_from(&to.source, id))
     });
     let http = http.map(|(position, route)| {
-        let label = route.index.map_or_else(|| route.name.clone(), |index| route_label(&id.to_string(), index));
-        split(label, any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
+        split(label(route, id), any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
     });
     let tcp = routes.tcp.iter().enumerate().map(|(position, route)| {
         split(String::new(), any_of(route.matches.iter().map(tcp_match), "connections", position), &route.backends[..])
     });
     http.chain(tcp).collect()
+}
+
+/// The label of a route in the proxies' metrics. `resource` has the route's rule.
+pub(super) fn label(route: &HttpRoute, resource: impl Display) -> String {
+    route.index.map_or_else(|| route.name.clone(), |index| route_label(&resource.to_string(), index))
 }
 
 /// A closed backend keeps its share, and is not listed.
@@ -111,7 +115,7 @@ fn version(mesh: &Mesh, id: &Id, host: &str, subset: &str) -> String {
 }
 
 /// What the route at `position` gets. The traffic of earlier routes never reaches it.
-fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, position: usize) -> String {
+pub(super) fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, position: usize) -> String {
     let matches: Vec<_> = matches.map(|conditions| conditions.join(" and ")).collect();
     if matches.iter().all(|text| !text.is_empty()) {
         return matches.join(", or ");
@@ -119,7 +123,7 @@ fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, position: usiz
     if position == 0 { format!("all {what}") } else { format!("all other {what}") }
 }
 
-fn http_match(matched: &HttpMatch) -> Vec<String> {
+pub(super) fn http_match(matched: &HttpMatch) -> Vec<String> {
     let mut conditions = match &matched.path {
         PathMatch::Any | PathMatch::Connect => Vec::new(),
         PathMatch::Exact(path) => vec![format!("path is {path}")],

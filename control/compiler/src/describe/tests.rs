@@ -52,9 +52,9 @@ fn routes_of_the_gateway_api_are_described_alike() {
     let split = mesh.splits("reviews-v2.default.svc.cluster.local").remove(0);
     let shares: Vec<_> = split.destinations.iter().map(|to| to.percent).collect();
     assert_eq!((&*split.kind, &*split.matches, shares), ("HTTPRoute", "all requests", vec![90.0, 10.0]));
-    let resources = mesh.resources("productpage.default.svc.cluster.local");
+    let resources = mesh.resources("productpage.default.svc.cluster.local", &[]);
     for (kind, name) in [("Gateway", "edge"), ("HTTPRoute", "bookinfo")] {
-        assert!(resources.iter().any(|one| one.kind == kind && one.name == name), "{kind}");
+        assert!(resources.iter().any(|one| one.resource.kind == kind && one.resource.name == name), "{kind}");
     }
 }
 
@@ -64,8 +64,8 @@ fn each_resource_says_what_it_does_to_a_service() {
     let telemetry = "---\napiVersion: telemetry.istio.io/v1\nkind: Telemetry\nmetadata: {name: all, namespace: istio-system}\nspec:\n  tracing: [{randomSamplingPercentage: 5}]\n  accessLogging: [{providers: [{name: envoy}], filter: {expression: response.code >= 500}}]\n";
     let mesh = described(&format!("{BOOKINFO}{policy}{telemetry}---\n{}", secret("shop", "shop.example")));
     let effects = |host: &str| {
-        let all = mesh.resources(host).into_iter();
-        all.map(|one| format!("{} {}: {}", one.kind, one.name, one.effect)).collect::<Vec<_>>()
+        let all = mesh.resources(host, &[]).into_iter();
+        all.map(|one| format!("{} {}: {}", one.resource.kind, one.resource.name, one.effect)).collect::<Vec<_>>()
     };
     assert_eq!(
         effects(REVIEWS),
@@ -84,7 +84,15 @@ fn each_resource_says_what_it_does_to_a_service() {
     let gateway = "Gateway bookinfo: Accepts ingress traffic on port 8080 for all hosts.";
     assert!(page.iter().any(|effect| effect == gateway), "{page:?}");
     assert_eq!(effects("unknown"), [""; 0]);
-    assert!(mesh.resources(REVIEWS)[1].yaml.contains("kind: VirtualService\n"));
+}
+
+#[test]
+fn an_api_product_applies_to_the_services_behind_its_hosts() {
+    let product =
+        "---\n{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: a}, spec: {hosts: [api.test]}}";
+    let mesh = described(&format!("{BOOKINFO}{product}"));
+    let has_product = |host| mesh.resources(host, &[]).iter().any(|one| one.resource.kind == "ApiProduct");
+    assert!(has_product("productpage.default.svc.cluster.local") && !has_product(REVIEWS));
 }
 
 #[test]

@@ -4,9 +4,10 @@ import { usePolled } from "../client";
 import { failures, HealthPill } from "../components/health";
 import { LoadingState } from "../components/loading_state";
 import { plural } from "../format";
-import { link, serviceLink, withQuery } from "../route";
+import { link, parameters, serviceLink, withQuery } from "../route";
 import { describeHealth, pollMs, range } from "../time_range";
 import { Charts } from "./charts";
+import { Gateway } from "./gateway";
 import { InstanceHealth, Instances, UnhealthyInstances } from "./instances";
 import { Neighbours } from "./neighbours";
 import { Slos } from "./objectives";
@@ -24,7 +25,8 @@ interface Properties {
 
 export function ServicePage({ namespace, name, instance }: Properties) {
   const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}`;
-  const { value: service, error } = usePolled<Service>(withQuery(path, { ...range.value, instance }), pollMs());
+  const query = { ...range.value, instance, filter: parameters.value.get("filter") };
+  const { value: service, error } = usePolled<Service>(withQuery(path, query), pollMs());
   if (error?.status === 404) return <Missing namespace={namespace} name={name} />;
   if (!service) return <LoadingState error={error} />;
   const id = `${namespace}/${name}`;
@@ -36,6 +38,7 @@ export function ServicePage({ namespace, name, instance }: Properties) {
       {isWhole && <UnhealthyInstances service={service} />}
       <Charts series={service.series} />
       <Statuses statuses={service.statuses} />
+      {service.isGateway && <Gateway service={service} />}
       {service.isGateway ? (
         // A gateway is the destination of no request, and the tap selects by destination.
         <Recorder workload={name} preferred={preferred} />
@@ -46,7 +49,7 @@ export function ServicePage({ namespace, name, instance }: Properties) {
         </div>
       )}
       <Neighbours service={service} isInstance={!isWhole} />
-      <Routes service={service} />
+      <Routes service={service.gateway ? { ...service, routes: [] } : service} />
       {isWhole && service.splits.length > 0 && <Splits splits={service.splits} routes={service.routes} />}
       {isWhole && !service.isGateway && <Instances service={service} title="Endpoints" />}
       {isWhole && (!service.isGateway || service.resources.length > 0) && <Resources resources={service.resources} />}

@@ -1,27 +1,34 @@
-import type { AppliedResource } from "../api.generated";
+import type { LinkedResource, ResourceDescription } from "../api.generated";
+import { resourceLink } from "../route";
 
-/** What changes the requests of this service: routes, policies and limits, with their YAML on a click. */
-export function Resources({ resources }: { resources: AppliedResource[] }) {
+/** What changes the requests of this service: routes, policies and limits. */
+export function Resources({ resources }: { resources: ResourceDescription[] }) {
   return (
     <section>
       <h2>Routes and policies that apply</h2>
       {resources.length === 0 && <p class="empty">None. Requests go to any endpoint, and all clients are allowed.</p>}
-      <div class="resources">
-        {resources.map(({ kind, namespace, name, effect, yaml }) => (
-          <details key={`${kind} ${namespace}/${name}`}>
-            <summary>
-              <span class="kind">{kind}</span>
-              <span>
-                <span class="soft">{namespace}/</span>
-                <b>{name}</b>
-              </span>
-              <span class="effect">{effect}</span>
-            </summary>
-            {/* biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it */}
-            <pre tabIndex={0}>{yaml}</pre>
-          </details>
+      <ul class="resources">
+        {resources.map(({ resource, effect }) => (
+          <li key={resourceLink(resource)}>
+            <span class="kind">{resource.kind}</span>
+            <a href={resourceLink(resource)}>
+              {resource.namespace}/{resource.name}
+            </a>
+            <span class="effect">{effect}</span>
+          </li>
         ))}
-      </div>
+      </ul>
     </section>
+  );
+}
+
+/** Links to the page of a resource, if there is one. */
+export function SourceLink({ resource }: { resource: LinkedResource | null }) {
+  if (!resource) return null;
+  const { kind, namespace, name } = resource;
+  return (
+    <a class="source" href={resourceLink(resource)}>
+      {kind} {namespace ? `${namespace}/${name}` : name}
+    </a>
   );
 }

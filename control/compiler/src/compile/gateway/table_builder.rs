@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     compile::{Dependencies, findings::Findings},
-    confine::HostOwners,
+    confine::{Confined, Confinement, HostOwners},
     encode::{
         resource::{EncodedResource, ResourceMap, replaced},
         route_tables,
@@ -71,6 +71,8 @@ struct Table {
 #[derive(Debug)]
 struct EncodedHosts {
     resources: Vec<Arc<EncodedResource>>,
+    /// The same virtual hosts in the model. There are none unless the proxy keeps its model.
+    models: Vec<Confined<VirtualHost>>,
     findings: Findings,
 }
 
@@ -120,6 +122,12 @@ impl GatewayTables {
             builder.finish()
         });
         Self { common: Some(Dependencies::new(reads.without_indexed(), changes)), ..built }
+    }
+
+    /// The virtual hosts of the table with this name, if the proxy keeps its model.
+    pub(in crate::compile) fn models(&self, table: &str) -> impl Iterator<Item = &VirtualHost> + use<'_> {
+        let hosts = self.tables.get(table).into_iter().flat_map(|table| table.hosts.iter());
+        hosts.flat_map(|(_, hosts)| &hosts.models).map(|host| &**host)
     }
 
     /// The RDS resources.
@@ -285,10 +293,12 @@ impl TableBuilder<'_> {
     }
 
     fn encode(&self, table: &str, hosts: Vec<VirtualHost>, mut findings: Findings) -> Arc<EncodedHosts> {
-        let vhds_table = self.gateways.proxy.uses_vhds.then_some(table);
+        let Gateways { compiled, proxy } = self.gateways;
+        let models = proxy.keeps_model.then(|| Confinement::of(compiled, proxy).virtual_hosts(hosts.clone()));
+        let vhds_table = proxy.uses_vhds.then_some(table);
         let hosts = self.gateways.pipeline().virtual_hosts(hosts, vhds_table, &mut findings);
         let resources = hosts.iter().map(|host| self.earlier.virtual_hosts.unless_changed(host.resource.clone()));
-        Arc::new(EncodedHosts { resources: resources.collect(), findings })
+        Arc::new(EncodedHosts { resources: resources.collect(), models: models.unwrap_or_default(), findings })
     }
 
     /// Reports the products that a gateway without our filters closes or ignores at the hosts of a table. Its filters
