@@ -74,6 +74,7 @@ pub use jwks::KEY_PREFIX as JWKS_PREFIX;
 pub use login::{Login, LoginSource, Namespaces};
 pub use metrics::Metrics;
 pub use peer::{Caller, caller, require_role};
+pub use registry::SentResources;
 pub use resources::CipherError;
 use source::ConfigWatcher;
 pub use status::status as store_status;

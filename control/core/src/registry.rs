@@ -11,9 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compiler::{AffectedProxies, CompiledMesh, Proxy, ProxyConfig, ReadSet, ResourceType};
+use compiler::{AffectedProxies, CompiledMesh, EncodedResource, Proxy, ProxyConfig, ReadSet, ResourceType};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 use types::{Revision, SpiffeId};
 
 /// The ranges of pending revisions of one proxy. Beyond that, the oldest are merged.
@@ -47,6 +47,26 @@ impl AckState {
         Self { sent: Some(revision), acknowledged: Some(revision), rejected: None, is_up_to_date: true }
     }
 }
+
+/// The resources of one type that a stream has sent to its proxy. They contain secrets.
+#[derive(Clone, Debug)]
+pub struct SentResources {
+    /// Their type.
+    pub resource_type: ResourceType,
+    /// The resources that the proxy has, or will have when the responses in flight arrive.
+    pub resources: Vec<Arc<EncodedResource>>,
+    /// The revision that they were compiled from. `None` before the first response.
+    pub revision: Option<Revision>,
+    /// Whether the proxy waits for its first response, or has yet to ACK or NACK one.
+    pub is_pending: bool,
+    /// The reason of the proxy's unresolved NACK. It may quote any part of `resources` and of `rejected`.
+    pub rejection: Option<String>,
+    /// The resources in the response that the proxy has rejected.
+    pub rejected: Vec<Arc<EncodedResource>>,
+}
+
+/// Asks a stream what it has sent. Only the stream's own task can read its session.
+pub(crate) type Inspection = oneshot::Sender<Vec<SentResources>>;
 
 /// The status of a connected proxy.
 #[derive(Clone, Debug)]
@@ -152,6 +172,8 @@ impl RegistryState {
 struct StreamState {
     status: ProxyStatus,
     wake: Arc<Notify>,
+    /// Set by [`ProxyHandle::inspections`].
+    inspect: Option<mpsc::Sender<Inspection>>,
     /// The last revision for which the proxy's configuration holds. `None` if that is the newest.
     valid_until: Option<Revision>,
     /// The changes since then.
@@ -206,10 +228,9 @@ impl Registry {
         proxies.last_key += 1;
         let key = proxies.last_key;
         let wake = Arc::new(Notify::new());
-        proxies.proxies.insert(
-            key,
-            StreamState { status, wake: wake.clone(), valid_until: None, changes: PendingChanges::default() },
-        );
+        let changes = PendingChanges::default();
+        let stream = StreamState { status, wake: wake.clone(), inspect: None, valid_until: None, changes };
+        proxies.proxies.insert(key, stream);
         ProxyHandle { registry: self.clone(), key, wake }
     }
 
@@ -271,6 +292,13 @@ impl Registry {
         drop(connected);
         all.sort_by(|left, right| left.node.cmp(&right.node));
         all
+    }
+
+    /// The streams whose node ID passes the test, the newest first, each with the channel that inspects it.
+    pub(crate) fn streams(&self, test: impl Fn(&str) -> bool) -> Vec<(ProxyStatus, mpsc::Sender<Inspection>)> {
+        let connected = self.0.lock();
+        let streams = connected.proxies.values().rev().filter(|stream| test(&stream.status.node));
+        streams.filter_map(|stream| Some((stream.status.clone(), stream.inspect.clone()?))).collect()
     }
 
     /// The proxies whose streams have closed recently, in the order of their departure.
@@ -339,6 +367,13 @@ impl ProxyHandle {
     /// Waits until something has changed that the proxy's configuration was compiled from. Cancel safe.
     pub(crate) async fn invalidated(&self) {
         self.wake.notified().await;
+    }
+
+    /// The inspections that the stream has to answer. One is queued, and further ones wait.
+    pub(crate) fn inspections(&self) -> mpsc::Receiver<Inspection> {
+        let (inspect, inspections) = mpsc::channel(1);
+        self.registry.0.lock().proxies.entry(self.key).and_modify(|stream| stream.inspect = Some(inspect));
+        inspections
     }
 
     /// Records what the proxy has claimed, once that is verified.

@@ -28,7 +28,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::registry::{AckState, Protocol};
+use crate::registry::{AckState, Protocol, SentResources};
 use compiler::{Client, EncodedResource, Feature, ProxyConfig, ResourceType, Resources, Stage};
 use types::{
     Revision,
@@ -205,6 +205,20 @@ impl Session {
             }
             (resource_type, ack_state)
         })
+    }
+
+    /// What the session has sent of each type that the client subscribed to.
+    pub(super) fn sent(&self) -> Vec<SentResources> {
+        let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
+        let sent = open.map(|(&resource_type, subscription)| SentResources {
+            resource_type,
+            resources: subscription.client_resources.values().flatten().cloned().collect(),
+            revision: subscription.ack_state.sent,
+            is_pending: subscription.ack_state.sent.is_none() || !subscription.unacked.is_empty(),
+            rejection: subscription.ack_state.rejected.clone().map(|(_, reason)| reason),
+            rejected: subscription.nacked.clone(),
+        });
+        sent.collect()
     }
 
     /// The oldest revision that needs a response which is unsent, or which has no ACK or NACK yet.

@@ -8,7 +8,7 @@ use prost::Message;
 use proto::envoy::config::core::v3::Node;
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use tokio::{
-    sync::watch,
+    sync::{mpsc, watch},
     task::yield_now,
     time::{Instant, sleep_until, timeout},
 };
@@ -31,7 +31,7 @@ use crate::{
     bindings::{certificate_of, check_claims, pod_of},
     certificates::IssuedCertificate,
     directory::NO_LEADER,
-    registry::{Protocol, ProxyHandle},
+    registry::{Inspection, Protocol, ProxyHandle},
     stream_limiter::{OpenStream, stopping},
     trust_bundle::TrustBundleSecret,
 };
@@ -74,13 +74,15 @@ pub(super) fn responses<F: XdsVariant>(
     open: OpenStream,
     config: Arc<Config>,
 ) -> impl Stream<Item = Result<F::Response, Status>> + Send {
+    let entry = config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL);
     let connection = Connection::<F> {
         requests,
         rate: RateLimiter::new(REQUESTS_MAX, Duration::from_secs(1), 1),
         next_request: Instant::now(),
         next_push: Instant::now(),
         pacing: PushPacing::default(),
-        entry: config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL),
+        inspections: entry.inspections(),
+        entry,
         open,
         compiled: config.compiled.clone(),
         trust_bundle: config.trust_bundle.clone(),
@@ -111,6 +113,7 @@ struct Connection<F: XdsVariant> {
     pacing: PushPacing,
     open: OpenStream,
     entry: ProxyHandle,
+    inspections: mpsc::Receiver<Inspection>,
     config: Arc<Config>,
     compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     trust_bundle: watch::Receiver<TrustBundleSecret>,
@@ -167,6 +170,10 @@ impl<F: XdsVariant> Connection<F> {
                 Some(()) = drained => self.recompile()?,
                 Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
                 Some(()) = warming => self.state.iter_mut().for_each(|(_, session)| session.end_warming()),
+                Some(inspection) = self.inspections.recv() => {
+                    // The send fails only if the query has timed out.
+                    _ = inspection.send(self.state.as_ref().map_or_default(|(_, session)| session.sent()));
+                }
             }
         }
     }

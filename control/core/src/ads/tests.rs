@@ -235,6 +235,30 @@ async fn a_stream_that_never_catches_up_does_not_block_its_thread() {
 }
 
 #[tokio::test]
+async fn a_stream_tells_what_its_proxy_has_rejected() {
+    let fixture = Fixture::start(RATINGS).await;
+    let first = delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")));
+    let mut proxy = Proxy::open(&fixture, first).await.expect("opened");
+    let response = proxy.responses.message().await.expect("open").expect("a response");
+    let error_detail = Some(proto::google::rpc::Status { message: "no".to_owned(), ..Default::default() });
+    let nack =
+        DeltaDiscoveryRequest { response_nonce: response.nonce, error_detail, ..delta(ResourceType::Route, &[], None) };
+    proxy.requests.send(nack).await.expect("open");
+    let connected = crate::ConnectedProxies::new(fixture.registry.clone(), fixture.publish.subscribe());
+    assert_eq!(connected.sent(|id| id.contains("reviews")).count(), 0);
+    let rejected = async {
+        loop {
+            let (_, query) = connected.sent(|id| id.contains("ratings")).next().expect("the stream");
+            if let Some(routes) = query.await.expect("an answer").into_iter().find(|sent| !sent.is_pending) {
+                return routes;
+            }
+        }
+    };
+    let routes = timeout(TIMEOUT, rejected).await.expect("in time");
+    assert_eq!((routes.rejection.as_deref(), &*routes.rejected[0].name), (Some("no"), "http_proxy"));
+}
+
+#[tokio::test]
 async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
     let limits = Limits { account_names_bytes_max: 30_000, ..Limits::default() };
     let fixture = Fixture::with_limits(RATINGS, limits).await;

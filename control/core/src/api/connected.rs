@@ -1,14 +1,20 @@
 //! The proxies that get their configuration from this member.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use compiler::{CompiledMesh, Proxy};
 use proto::mesh::ProxyState;
-use tokio::sync::watch;
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 use types::{Revision, SpiffeId};
 
 use super::wire;
-use crate::registry::Registry;
+use crate::registry::{Registry, SentResources};
+
+/// How long a stream may take to say what it has sent.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connected proxies, and the revisions that they are sent.
 #[derive(Clone, Debug)]
@@ -31,6 +37,22 @@ impl ConnectedProxies {
     /// since.
     pub fn departed(&self) -> Vec<ProxyState> {
         self.registry.departed().into_iter().map(wire::proxy).collect()
+    }
+
+    /// The streams whose node ID passes the test, the newest first, each with a query for what it has sent. The query
+    /// returns `None` if the stream has closed, or if it is blocked because its proxy does not read.
+    pub fn sent(
+        &self,
+        test: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = (ProxyState, impl Future<Output = Option<Vec<SentResources>>>)> {
+        self.registry.streams(test).into_iter().map(|(status, inspect)| {
+            let query = async move {
+                let (inspection, sent) = oneshot::channel();
+                inspect.send(inspection).await.ok()?;
+                sent.await.ok()
+            };
+            (wire::proxy(status), async { timeout(INSPECTION_TIMEOUT, query).await.ok()? })
+        })
     }
 
     /// Whether a proxy of this identity is connected that passes the test. Its labels and its role are verified.

@@ -106,6 +106,27 @@ const BOTH: [Protocol; 2] = [Protocol::Delta, Protocol::StateOfTheWorld];
 const WORKLOAD: &str = "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: a-1}\nspec: {address: 127.0.0.1, labels: {app: a, security.istio.io/tlsMode: istio}, serviceAccount: a}\n";
 const ROUTE: &str = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: a}\nspec: {hosts: [a], http: [{route: [{destination: {host: b}}]}]}\n";
 
+#[test]
+fn a_session_tells_what_it_has_sent_and_how_the_client_has_responded() {
+    for protocol in BOTH {
+        let mut fixture = Fixture::new(protocol);
+        fixture.subscribe(ResourceType::Endpoints, &[A]);
+        let state = |fixture: &Fixture| {
+            let [sent] = &fixture.session.sent()[..] else { panic!("one type is subscribed") };
+            let names: Vec<_> = sent.resources.iter().map(|resource| resource.name.to_string()).collect();
+            (names, sent.is_pending, sent.rejection.clone())
+        };
+        assert_eq!(state(&fixture), (names(&[]), true, None));
+        let response = fixture.session.next().expect("the endpoints");
+        assert_eq!(state(&fixture), (names(&[A]), true, None), "B is compiled, but not subscribed");
+        fixture.acknowledge(&response, Some("no"));
+        assert_eq!(state(&fixture), (names(&[A]), false, Some("no".to_owned())));
+        fixture.apply(WORKLOAD);
+        fixture.ack_all();
+        assert_eq!(state(&fixture), (names(&[A]), false, None));
+    }
+}
+
 fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|&name| name.to_owned()).collect()
 }
