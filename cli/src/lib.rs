@@ -238,7 +238,7 @@ const FOREIGN_COMMANDS: [(&str, &str); 26] = [
     ("mesh logs", "mesh requests"),
     ("mesh rollout undo", "mesh rollback"),
     ("mesh validate", "mesh analyze"),
-    ("proxy-config", "mesh explain"),
+    ("proxy-config", "mesh proxy-config"),
     ("proxy-status", "mesh status"),
     ("rm", "del"),
     ("set", "put"),
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn commands_of_kubectl_and_istioctl_get_a_hint() {
         for (line, hint) in [
-            ("proxy-config routes web", "'mesh explain'"),
+            ("proxy-config routes web", "'mesh proxy-config'"),
             ("mesh describe vs reviews", "'mesh get -o yaml'"),
             ("mesh rollout undo reviews", "'mesh rollback'"),
             ("mesh diff -f a.yaml", "'meshstore mesh plan -f FILE'"),

@@ -13,15 +13,16 @@ mod history;
 mod kubeconfig;
 mod labels;
 mod outcome;
-mod peer_names;
 mod plaintext;
 mod plan;
 mod policy;
+mod proxy_config;
 mod prune;
 mod rejections;
 mod render;
 mod requests;
 mod rollout;
+mod selection;
 mod slo;
 mod status;
 mod tap;
@@ -32,7 +33,7 @@ mod watch;
 
 pub(crate) use alerts::message as problem_message;
 pub(crate) use resources::kinds::CREATED_BY;
-pub(crate) use status::{document as status_document, proxy_name};
+pub(crate) use status::proxy_name;
 
 use self::{kubeconfig::KubernetesMesh, labels::Label, outcome::ChangeResult, wait::WaitFlags};
 use super::{
@@ -418,6 +419,7 @@ pub(crate) enum Mesh {
     Analyze(analyze::AnalyzeArgs),
     Alerts(alerts::AlertsArgs),
     Status(status::StatusArgs),
+    ProxyConfig(proxy_config::ProxyConfigArgs),
     Graph(graph::GraphArgs),
     Top(top::TopArgs),
     Tap(tap::TapArgs),
@@ -548,6 +550,7 @@ impl Mesh {
             Self::Rollout(command) => command.run().await,
             Self::Analyze(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
+            Self::ProxyConfig(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
@@ -584,6 +587,9 @@ pub(crate) fn failed(error: ClientError) -> Failure {
         ClientError::Rejected { code: Code::OutOfRange, text } if text.contains("message length too large") => {
             let failure = Failure::error("the files are larger than the server accepts in one call");
             return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
+        }
+        ClientError::Rejected { code: Code::Unimplemented, .. } => {
+            "the server runs an earlier release than this command: upgrade it, or use --server for another member"
         }
         ClientError::Denied { .. } => {
             "are the files in --credentials those of this cluster, and does their role allow this?"

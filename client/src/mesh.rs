@@ -1,6 +1,6 @@
 //! The mesh API: configuration of the mesh, and the status of its proxies. It needs the administrator's certificate.
 //!
-//! The messages are documented in `meshstore/mesh.proto`.
+//! The messages are documented in `meshstore/mesh.proto` and `meshstore/monitoring.proto`.
 
 mod watch;
 
@@ -13,17 +13,18 @@ use crate::{
 pub use proto::mesh::{
     AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, Condition,
     CreateSilenceRequest, DeleteRequest, DeleteResponse, DescribeResponse, Diagnostic, DiffRequest, Edge, FieldChange,
-    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest,
-    ObservedMember, ObservedProxy, Outcome, Problem, ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection,
-    Resource, ResourceDiff, ResourceName, ResourceStatus, RollbackRequest, RollbackResponse, RolloutStatus,
-    RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
-    Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
-    UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse, change::Action,
-    update_rollout_request::Action as RolloutAction,
+    GetGraphRequest, GetGraphResponse, GetRequest, GetResponse, GetStatusRequest, GetStatusResponse, GraphEdge,
+    HistoryEntry, HistoryRequest, HistoryResponse, Incident, MemberStatus, MeshReplies, ObjectiveState, ObserveRequest,
+    ObservedMember, ObservedProxy, Outcome, Problem, ProxiesResponse, ProxyConfigRequest, ProxyConfigResponse,
+    ProxyState, ProxyStatus, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName, ResourceStatus,
+    RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState,
+    ServicesResponse, SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic,
+    TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse,
+    XdsStream, XdsTypeSummary, change::Action, update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{
     AlertsRequest, DeleteSilenceRequest, ObjectivesRequest, TraceRequest, mesh_client::MeshClient,
-    observe_client::ObserveClient,
+    monitoring_client::MonitoringClient, observe_client::ObserveClient,
 };
 use tonic::Streaming;
 
@@ -85,6 +86,30 @@ impl Client {
     pub async fn mesh_rollback(&self, request: RollbackRequest) -> Result<RollbackResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
         rpc!(self, retry, MeshClient::rollback(request))
+    }
+
+    /// The calls between services, with their rates, errors and latencies.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the request selects no service or gateway.
+    pub async fn mesh_graph(&self, request: GetGraphRequest) -> Result<GetGraphResponse, ClientError> {
+        rpc!(self, Retry::Always, MonitoringClient::get_graph(request))
+    }
+
+    /// The members and the proxies, with their state.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the request selects no proxy.
+    pub async fn mesh_status(&self, request: GetStatusRequest) -> Result<GetStatusResponse, ClientError> {
+        rpc!(self, Retry::Always, MonitoringClient::get_status(request))
+    }
+
+    /// The xDS resources that the members have sent to a proxy, without their secrets.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. For a proxy that is not connected, the response has no streams.
+    pub async fn mesh_proxy_config(&self, request: ProxyConfigRequest) -> Result<ProxyConfigResponse, ClientError> {
+        rpc!(self, Retry::Always, ObserveClient::proxy_config(request))
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.

@@ -12,6 +12,8 @@
 
 mod audit;
 mod change;
+#[cfg(feature = "full")]
+mod json;
 mod proxy_state;
 mod rejection;
 #[cfg(feature = "full")]

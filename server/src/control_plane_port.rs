@@ -337,6 +337,7 @@ impl ControlPlanePort {
             .add_service(authz_cache.server())
             .add_service(observe.server(limits.observe.report_bytes_max))
             .add_service(observer.explain_server(control.mesh_api(), control.apply_bytes_max()))
+            .add_service(observer.monitoring_server())
             .add_service(observer.access_logs())
             .add_service(observer.spans());
         let grpc = GrpcService::uncounted(routes).with_audit_log(Some(audit_log));

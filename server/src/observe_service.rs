@@ -11,9 +11,10 @@ use observe::Observer;
 use proto::mesh::{
     AccessLogEntries, AlertsRequest, AlertsResponse, CallsResponse, CreateSilenceRequest, DeleteSilenceRequest,
     DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse,
-    ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, RecordedRequestsRequest,
-    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, Silence,
-    SyncLogoutsRequest, SyncLogoutsResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+    ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyConfigRequest, ProxyConfigResponse,
+    ProxyReport, RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse,
+    SignInRequest, SignInResponse, Silence, SyncLogoutsRequest, SyncLogoutsResponse, TapConfig, TapRequest,
+    TraceRequest, TraceResponse, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use rollouts::Rollouts;
@@ -114,6 +115,13 @@ impl Observe for ObserveService {
     async fn proxies(&self, request: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
         let user = control::caller(&request)?;
         Ok(Response::new(self.observer.proxies_of(user.namespaces(), request.get_ref()).await))
+    }
+
+    async fn proxy_config(
+        &self,
+        request: Request<ProxyConfigRequest>,
+    ) -> Result<Response<ProxyConfigResponse>, Status> {
+        self.observer.proxy_config(request.into_inner()).await.map(Response::new)
     }
 
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {

@@ -28,6 +28,7 @@ pub(super) const CONTROL_PLANE_PORT: &[&str] = &[
     "meshstore.mesh.v1.Hosts",
     "meshstore.mesh.v1.KeyBrowser",
     "meshstore.mesh.v1.Mesh",
+    "meshstore.mesh.v1.Monitoring",
 ];
 /// A request names one symbol. Any client may send it, and the response repeats it.
 const REQUEST_BYTES_MAX: usize = 1024;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{CheckResult, output_of};
 use crate::{
     failure::{Failure, unwritable},
-    mesh::{problem_message, status_document},
+    mesh::problem_message,
 };
 
 /// The journal of `meshstore-run@` also has the output of programs.
@@ -44,7 +44,7 @@ pub(super) async fn write(file: &Path, results: &[CheckResult], client: Option<&
         let (status, alerts, stored) =
             tokio::join!(client.mesh_proxies(), client.mesh_alerts(), client.mesh_get(GetRequest::default()));
         let failed = |error| json!({"error": format!("{error}")});
-        bundle["status"] = status.map_or_else(failed, |status| json!(status_document(&status)));
+        bundle["status"] = status.map_or_else(failed, |status| json!(observe::monitoring::status(status)));
         bundle["problems"] = alerts.map_or_else(failed, |alerts| alerts.problems.iter().map(problem_message).collect());
         bundle["resources"] = stored.map_or_else(failed, |stored| {
             let public =

@@ -74,8 +74,7 @@ impl AlertsArgs {
         match self.change {
             None => {
                 let alerts = self.admin.observer().await?.mesh_alerts().await.map_err(failed)?;
-                let document = dashboard::Alerts::from(alerts.clone());
-                self.output.print(&document, &mut io::stdout(), |out| print(&alerts, out))
+                self.output.print(&alerts, &mut io::stdout(), |out| print(&alerts, out))
             }
             Some(SilenceCommand::Silence { matchers: given, duration, message, admin }) => {
                 let matchers: BTreeMap<_, _> = given.iter().cloned().collect();
@@ -143,4 +142,20 @@ fn print(alerts: &AlertsResponse, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)?;
     let rows: Vec<_> = alerts.silences.iter().map(row).collect();
     table::columns(&["SILENCE", "MATCHERS", "UNTIL", "AUTHOR", "COMMENT"], &rows, out)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn scripts_get_times_as_rfc_3339() {
+        let problems = vec![Problem { since: 60, ..Problem::default() }];
+        let silences = vec![Silence { ends_at: 3600, ..Silence::default() }];
+        let document = json!(AlertsResponse { problems, silences, receivers: Vec::new() });
+        assert_eq!(document["problems"][0]["since"], "1970-01-01T00:01:00Z");
+        assert_eq!(document["silences"][0]["endsAt"], "1970-01-01T01:00:00Z");
+    }
 }

@@ -6,10 +6,9 @@ use std::{
 };
 
 use client::mesh::{Edge, ObserveRequest, Traffic};
-use observe::counts;
+use observe::{counts, peer_names::callee};
 use serde::Serialize;
 
-use super::peer_names::callee;
 use crate::output::table;
 
 /// The time window. It is short, so that a caller that has got its sidecar soon leaves the list.

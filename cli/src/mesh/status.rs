@@ -1,19 +1,22 @@
 //! `mesh status`: the proxies of the whole cluster, the configuration that each one runs, and its problems.
 
-use std::io::{self, Write};
+use std::{
+    collections::HashSet,
+    io::{self, Write},
+};
 
 use ca::Time;
 use client::{
-    ClientError,
-    mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus},
+    ClientError, Code,
+    mesh::{AlertsResponse, GetStatusRequest, GetStatusResponse, MemberStatus, ProxyStatus},
 };
-use dashboard::Backend;
-use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
+use observe::{ProxyNode, monitoring};
 use serde::Serialize;
 
 use super::{
     AdminFlags, alerts, failed,
     plaintext::{PlaintextCallee, PlaintextCalls},
+    selection::SelectionFlags,
 };
 use crate::{document::Output, failure::Failure, output::table};
 
@@ -21,11 +24,17 @@ use crate::{document::Output, failure::Failure, output::table};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh status
-  meshstore mesh status -o wide
+  meshstore mesh status -n shop -o wide
+  meshstore mesh status reviews
 
 CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, 'stopping' or 'disconnected'.
 Below the proxies, it lists recent plaintext calls that STRICT mTLS would reject.")]
+#[command(mut_arg("name", |name| name.help(
+    "Only this proxy, or the proxies of this service or gateway, as NAME or NAMESPACE/NAME [default: all]"
+)))]
 pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    selection: SelectionFlags,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -35,15 +44,30 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let selection = self.selection.parse()?;
         let client = self.admin.observer().await?;
-        let (response, alerts, traffic) =
-            tokio::join!(client.mesh_proxies(), client.mesh_alerts(), client.mesh_traffic(PlaintextCalls::request()));
-        let response = response.map_err(failed)?;
+        let status = async {
+            let monitoring::Selection { namespace, name } = selection.clone();
+            match client.mesh_status(GetStatusRequest { namespace, name }).await {
+                // A server of release 0.4.0 has only the internal method, which cannot select.
+                Err(error) if error.code() == Some(Code::Unimplemented) && selection.is_all() => {
+                    client.mesh_proxies().await.map(monitoring::status)
+                }
+                other => other,
+            }
+        };
+        let (status, alerts, traffic) =
+            tokio::join!(status, client.mesh_alerts(), client.mesh_traffic(PlaintextCalls::request()));
+        let status = status.map_err(failed)?;
         if let Err(error) = &traffic {
             writeln!(io::stderr(), "warning: cannot list plaintext calls: {}", types::printable(&error.to_string()))?;
         }
-        let plaintext = PlaintextCalls::of(traffic.unwrap_or_default().edges);
-        print(&response, &alerts, &plaintext, self.output, Time::now(), &mut io::stdout().lock())
+        let mut edges = traffic.unwrap_or_default().edges;
+        if !selection.is_all() {
+            let shown: HashSet<_> = status.proxies.iter().map(|proxy| (&proxy.namespace, &proxy.name)).collect();
+            edges.retain(|edge| edge.destination.iter().any(|to| shown.contains(&(&to.namespace, &to.workload))));
+        }
+        print(&status, &alerts, &PlaintextCalls::of(edges), self.output, Time::now(), &mut io::stdout().lock())
     }
 }
 
@@ -52,20 +76,28 @@ pub(crate) fn proxy_name(id: &str) -> String {
     ProxyNode::parse(id).full_name()
 }
 
+/// The status as `-o json` prints it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusDocument<'a> {
+    #[serde(flatten)]
+    status: &'a GetStatusResponse,
+    plaintext_calls: Vec<PlaintextCallee>,
+}
+
 fn print(
-    status: &ProxiesResponse,
+    status: &GetStatusResponse,
     alerts: &Result<AlertsResponse, ClientError>,
     plaintext: &PlaintextCalls,
     output: Output,
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let document = StatusDocument { plaintext_calls: Some(plaintext.document()), ..document(status) };
-    output.print(&document, out, |out| {
+    output.print(&StatusDocument { status, plaintext_calls: plaintext.document() }, out, |out| {
         if status.proxies.is_empty() {
             writeln!(out, "No proxy is connected. 'meshstore proxy sidecar --help' shows how to start one.")?;
         } else {
-            print_table(status, output == Output::Wide, now, out)?;
+            print_table(&status.proxies, output == Output::Wide, now, out)?;
         }
         print_missing_members(&status.members, out)?;
         alerts::print_count(alerts, out)?;
@@ -74,28 +106,28 @@ fn print(
 }
 
 /// Formats `Member mesh-2 does not respond within 1s`.
-pub(super) fn member_problem(member: &ObservedMember) -> String {
-    types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
+pub(super) fn member_problem(name: &str, problem: &str) -> String {
+    types::printable(&format!("Member {name} {problem}")).into_owned()
 }
 
 /// Names each member that has a problem, so that the output is not mistaken for the whole mesh.
-pub(super) fn print_missing_members(members: &[ObservedMember], out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn print_missing_members(members: &[MemberStatus], out: &mut dyn Write) -> io::Result<()> {
     for member in members.iter().filter(|member| !member.problem.is_empty()) {
-        writeln!(out, "{}. This output may be incomplete.", member_problem(member))?;
+        writeln!(out, "{}. This output may be incomplete.", member_problem(&member.name, &member.problem))?;
     }
     Ok(())
 }
 
-fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
+fn print_table(proxies: &[ProxyStatus], wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
     let mut header = vec!["NAME", "SERVICE ACCOUNT", "TYPE", "MEMBER", "CONFIG", "CERTIFICATE"];
     if wide {
         header.extend(["REVISION", "HOST", "ADDRESS", "IDENTITY", "PROXY"]);
     }
     header.push("PROBLEM");
     let mut rows = Vec::new();
-    for proxy in &status.proxies {
-        let mut problems = problems(proxy).into_iter();
-        let mut row = row(proxy, status, wide, now);
+    for proxy in proxies {
+        let mut problems = proxy.problems.iter().cloned();
+        let mut row = row(proxy, wide, now);
         row.push(problems.next().unwrap_or_else(|| "-".to_owned()));
         rows.push(row);
         // Each further problem has a row of its own.
@@ -108,27 +140,29 @@ fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Wr
     table::columns(&header, &rows, out)
 }
 
-fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -> Vec<String> {
-    let empty = ProxyState::default();
-    let state = proxy.state.as_ref().unwrap_or(&empty);
-    let node = ProxyNode::of(state);
+fn row(proxy: &ProxyStatus, wide: bool, now: Time) -> Vec<String> {
+    let config = match proxy.revisions_behind {
+        _ if proxy.stopping => "stopping".to_owned(),
+        0 => proxy.config.clone(),
+        count => format!("{count} behind"),
+    };
     let mut row = vec![
-        node.full_name(),
+        proxy_name(&proxy.id),
         // A proxy chooses its name. Its service account is that of its certificate.
-        state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, service_account)| service_account).to_owned(),
-        node.kind.to_owned(),
+        proxy.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, service_account)| service_account).to_owned(),
+        proxy.kind.clone(),
         proxy.member.clone(),
-        if proxy.stopping { "stopping".to_owned() } else { SyncStatus::of(proxy, &status.revisions).to_string() },
+        config,
         certificate(proxy.certificate_not_after, now),
     ];
     if wide {
-        let revision = state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default();
+        let revision = proxy.types.iter().map(|one| one.acknowledged).min().unwrap_or_default();
         row.extend([
             revision.to_string(),
             if proxy.host.is_empty() { "-".to_owned() } else { proxy.host.clone() },
-            node.address.to_owned(),
-            state.spiffe_id.clone(),
-            state.client_version.clone(),
+            ProxyNode::parse(&proxy.id).address.to_owned(),
+            proxy.spiffe_id.clone(),
+            proxy.client_version.clone(),
         ]);
     }
     row
@@ -143,108 +177,9 @@ fn certificate(not_after: i64, now: Time) -> String {
     }
 }
 
-/// The status as `-o json` prints it.
-#[derive(Serialize)]
-pub(crate) struct StatusDocument {
-    backends: Vec<Backend>,
-    revision: i64,
-    members: Vec<MemberDocument>,
-    proxies: Vec<ProxyDocument>,
-    #[serde(rename = "plaintextCalls", skip_serializing_if = "Option::is_none")]
-    plaintext_calls: Option<Vec<PlaintextCallee>>,
-}
-
-pub(crate) fn document(status: &ProxiesResponse) -> StatusDocument {
-    let proxies = status.proxies.iter().map(|proxy| proxy_document(proxy, &status.revisions));
-    let backends = status.backends.iter().map(Backend::from);
-    StatusDocument {
-        backends: backends.collect(),
-        revision: status.revisions.last().copied().unwrap_or_default(),
-        members: member_documents(&status.members),
-        proxies: proxies.collect(),
-        plaintext_calls: None,
-    }
-}
-
-/// A member that a query has gone to. `problem` says why its part of the response may be missing.
-#[derive(Serialize)]
-pub(super) struct MemberDocument {
-    name: String,
-    address: String,
-    problem: String,
-}
-
-pub(super) fn member_documents(members: &[ObservedMember]) -> Vec<MemberDocument> {
-    let document = |ObservedMember { name, address, problem, .. }| MemberDocument { name, address, problem };
-    members.iter().cloned().map(document).collect()
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ProxyDocument {
-    id: String,
-    namespace: String,
-    name: String,
-    kind: &'static str,
-    member: String,
-    host: String,
-    config: String,
-    revisions_behind: usize,
-    certificate_not_after: Option<String>,
-    problems: Vec<String>,
-    stopping: bool,
-    disconnected_seconds: u64,
-    spiffe_id: String,
-    client_version: String,
-    protocol: String,
-    types: Vec<XdsTypeDocument>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct XdsTypeDocument {
-    type_url: String,
-    sent: i64,
-    acknowledged: i64,
-    rejected: i64,
-    reject_reason: String,
-}
-
-fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyDocument {
-    let state = proxy.state.clone().unwrap_or_default();
-    let node = ProxyNode::of(&state);
-    let sync = SyncStatus::of(proxy, revisions);
-    let behind = if let SyncStatus::Behind(count) = sync { count } else { 0 };
-    let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
-    let one = |one: TypeStatus| XdsTypeDocument {
-        type_url: one.type_url,
-        sent: one.sent,
-        acknowledged: one.acknowledged,
-        rejected: one.rejected,
-        reject_reason: one.reject_reason,
-    };
-    ProxyDocument {
-        id: state.id.clone(),
-        namespace: node.namespace.to_owned(),
-        name: node.name.to_owned(),
-        kind: node.kind,
-        member: proxy.member.clone(),
-        host: proxy.host.clone(),
-        config: if behind > 0 { "behind".to_owned() } else { sync.to_string() },
-        revisions_behind: behind,
-        certificate_not_after: expiry.map(Time::rfc3339),
-        problems: problems(proxy),
-        stopping: proxy.stopping,
-        disconnected_seconds: proxy.disconnected_seconds,
-        spiffe_id: state.spiffe_id,
-        client_version: state.client_version,
-        protocol: state.protocol,
-        types: state.types.into_iter().map(one).collect(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use client::mesh::{ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
     use serde_json::{Value, json};
 
     use super::*;
@@ -267,7 +202,7 @@ mod tests {
     fn printed(status: &ProxiesResponse, output: Output) -> String {
         let mut out = Vec::new();
         print(
-            status,
+            &monitoring::status(status.clone()),
             &Ok(AlertsResponse::default()),
             &PlaintextCalls::default(),
             output,
@@ -334,6 +269,19 @@ default/c         -                 sidecar   a        disconnected   -         
         );
         assert_eq!((&second["config"], &second["revisionsBehind"]), (&json!("behind"), &json!(2)));
         assert_eq!(second["types"][1]["acknowledged"], 40);
+        assert_eq!(first["certificateNotAfter"], "1970-01-13T12:46:40Z");
+        assert_eq!(second.get("certificateNotAfter"), Some(&Value::Null));
+    }
+
+    #[test]
+    fn the_fields_have_the_names_that_scripts_know() {
+        let value: Value = serde_json::from_str(&printed(&status(), Output::Json)).unwrap();
+        let names = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>().join(" ");
+        assert_eq!(names(&value), "backends revision members proxies plaintextCalls");
+        let proxy = "id namespace name kind member host config revisionsBehind certificateNotAfter problems stopping \
+                     disconnectedSeconds spiffeId clientVersion protocol types";
+        assert_eq!(names(&value["proxies"][0]), proxy);
+        assert_eq!(names(&value["proxies"][0]["types"][0]), "typeUrl sent acknowledged rejected rejectReason");
     }
 
     #[test]

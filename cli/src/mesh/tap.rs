@@ -4,12 +4,10 @@ use std::io::{self, Write};
 
 use chrono::DateTime;
 use client::mesh::{AccessLogEntry, Outcome, TapFilter, TapRequest, TrafficPeer};
+use observe::peer_names::{NO_PROXY, NO_SERVICE};
 use serde::Serialize;
 
-use super::{
-    AdminFlags, failed,
-    peer_names::{NO_PROXY, NO_SERVICE},
-};
+use super::{AdminFlags, failed};
 use crate::{
     document::{Output, Timestamp, json_line, yaml},
     failure::Failure,

@@ -5,24 +5,30 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
-use observe::counts;
+use client::mesh::{Incident, MemberStatus, ServiceState, ServicesResponse, Traffic};
+use observe::{
+    counts,
+    monitoring::{Selection, member_status},
+};
 use serde::Serialize;
 
-use super::{
-    AdminFlags, alerts, failed,
-    status::{MemberDocument, member_documents, print_missing_members},
-    watch::WatchFlags,
+use super::{AdminFlags, alerts, failed, selection::SelectionFlags, status::print_missing_members, watch::WatchFlags};
+use crate::{
+    document::{Output, Timestamp},
+    failure::Failure,
+    output::table,
 };
-use crate::{document::Output, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: health, rate, success and latency
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh top
-  meshstore mesh top --watch
+  meshstore mesh top -n shop --watch
+  meshstore mesh top reviews
   meshstore mesh top --since 1h -o json")]
 pub(crate) struct TopArgs {
+    #[command(flatten)]
+    selection: SelectionFlags,
     #[command(flatten)]
     watch: WatchFlags,
     /// Output format
@@ -34,20 +40,42 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
+        let selection = self.selection.parse()?;
         let admin = self.watch.with_timeout(self.admin);
         let client = admin.observer().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let (response, alerts) = tokio::join!(client.mesh_services(request), client.mesh_alerts());
             let mut response = response.map_err(failed)?;
+            select(&mut response, &selection)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(counts::requests(&counts(service))));
-            self.output.print(&document(&response), out, |out| {
+            let document = document(&response);
+            self.output.print(&document, out, |out| {
                 print_table(&response, out)?;
-                print_missing_members(&response.members, out)?;
+                print_missing_members(&document.members, out)?;
                 alerts::print_count(&alerts, out)
             })
         };
         self.watch.show(show).await
     }
+}
+
+/// Keeps the selected services. A name also selects a gateway, which replaces the Service in front of its proxies.
+fn select(
+    ServicesResponse { services, gateways, .. }: &mut ServicesResponse,
+    selection: &Selection,
+) -> Result<(), Failure> {
+    if !selection.name.is_empty() {
+        services.retain(|one| {
+            !gateways.iter().any(|gateway| (&gateway.namespace, &gateway.name) == (&one.namespace, &one.name))
+        });
+        services.append(gateways);
+    }
+    services.retain(|service| selection.contains(&service.namespace, &service.name));
+    if services.is_empty() && !selection.is_all() {
+        let what = if selection.name.is_empty() { "service" } else { "service or gateway" };
+        return Err(Failure::error(selection.not_found(what)).hint("'meshstore mesh top' lists the services"));
+    }
+    Ok(())
 }
 
 fn counts(service: &ServiceState) -> Traffic {
@@ -89,12 +117,10 @@ struct ServiceMetrics {
 }
 
 impl ServiceMetrics {
-    #[expect(clippy::cast_precision_loss, reason = "rates and percentages to print")]
     fn of(service: &ServiceState, seconds: f64) -> Self {
         let traffic = counts(service);
-        let all = counts::requests(&traffic) as f64;
         Self {
-            rate: if seconds > 0.0 { all / seconds } else { 0.0 },
+            rate: counts::rate(counts::requests(&traffic), seconds),
             success: counts::error_percent(&traffic).map(|errors| 100.0 - errors),
             p50: counts::quantile(&traffic, 0.5),
             p99: counts::quantile(&traffic, 0.99),
@@ -107,7 +133,7 @@ struct TopDocument {
     seconds: f64,
     incidents: Vec<IncidentDocument>,
     services: Vec<ServiceDocument>,
-    members: Vec<MemberDocument>,
+    members: Vec<MemberStatus>,
 }
 
 #[derive(Serialize)]
@@ -115,7 +141,7 @@ struct IncidentDocument {
     summary: String,
     cause: String,
     affected: Vec<String>,
-    since: Option<u64>,
+    since: Timestamp,
     revision: Option<i64>,
 }
 
@@ -157,20 +183,44 @@ fn document(response: &ServicesResponse) -> TopDocument {
         summary,
         cause,
         affected,
-        since: (since > 0).then_some(since),
+        since: Timestamp::from_seconds(since),
         revision: (revision > 0).then_some(revision),
     };
     TopDocument {
         seconds: response.seconds,
         incidents: response.incidents.iter().cloned().map(incident).collect(),
         services: response.services.iter().map(service).collect(),
-        members: member_documents(&response.members),
+        members: response.members.iter().cloned().map(member_status).collect(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_selects_a_service_or_a_gateway() {
+        let state = |(namespace, name, endpoints): (&str, &str, u32)| ServiceState {
+            namespace: namespace.into(),
+            name: name.into(),
+            endpoints,
+            ..ServiceState::default()
+        };
+        for (namespace, name, expected) in [
+            ("", "", Some(vec![1, 2, 3])),
+            ("shop", "", Some(vec![1, 2])),
+            ("", "web", Some(vec![1, 3])),
+            ("shop", "edge", Some(vec![4])),
+            ("bank", "edge", None),
+        ] {
+            let services = [("shop", "web", 1), ("shop", "edge", 2), ("bank", "web", 3)].map(state).into();
+            let gateways = vec![state(("shop", "edge", 4))];
+            let mut response = ServicesResponse { services, gateways, ..ServicesResponse::default() };
+            let selected = select(&mut response, &Selection { namespace: namespace.into(), name: name.into() }).ok();
+            let endpoints = selected.map(|()| response.services.iter().map(|one| one.endpoints).collect::<Vec<_>>());
+            assert_eq!(endpoints, expected, "{namespace}/{name}");
+        }
+    }
 
     #[test]
     fn services_are_printed_with_rate_and_success() {

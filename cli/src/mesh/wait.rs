@@ -108,7 +108,7 @@ fn unknown(error: ClientError) -> Failure {
 impl WaitResult {
     fn of(status: &ProxiesResponse, revisions: &[i64], elapsed: Duration) -> Self {
         let unresponsive = status.members.iter().filter(|member| !member.problem.is_empty());
-        let member_problems = unresponsive.map(member_problem).collect();
+        let member_problems = unresponsive.map(|member| member_problem(&member.name, &member.problem)).collect();
         let is_incomplete = status.members.iter().any(|member| member.starting);
         let revision = revisions.last().copied().unwrap_or_default();
         Self { revision, propagation: Propagation::of(status, revisions), member_problems, is_incomplete, elapsed }

@@ -24,7 +24,7 @@ pub enum Callers {
     WorkloadsAndMembers,
     /// Users with at least this role.
     Users(UserRole),
-    /// Only the members, since the response is not filtered by a user's role.
+    /// Only the members and the administrators, since the response is not filtered by a user's role.
     Members,
     /// All users, and the members, which collect each other's telemetry.
     UsersAndMembers,
@@ -124,7 +124,8 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
         &["Proxies", "Traffic", "Services", "Tap", "RecordedRequests", "Trace", "Objectives"],
         UsersAndMembers,
     ),
-    ("meshstore.mesh.v1.Observe", &["Calls", "ListSegments", "GetSegment"], Members),
+    ("meshstore.mesh.v1.Observe", &["Calls", "ListSegments", "GetSegment", "ProxyConfig"], Members),
+    ("meshstore.mesh.v1.Monitoring", &["GetGraph", "GetStatus", "ListProblems"], Users(Viewer)),
     ("meshstore.mesh.v1.Observe", &["SignIn", "Rollouts", "Alerts"], Users(Viewer)),
     ("meshstore.mesh.v1.Observe", &["CreateSilence", "DeleteSilence"], Users(Administrator)),
     ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),

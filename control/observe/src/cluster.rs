@@ -10,7 +10,7 @@ use proto::mesh::{ObserveRequest, ObservedMember, observe_client::ObserveClient}
 use tls::{Credentials, ExpectedPeer};
 use tokio::time::timeout;
 use tonic::{
-    Response, Status,
+    Code, Response, Status,
     transport::{Channel, Endpoint},
 };
 use types::SpiffeId;
@@ -25,6 +25,8 @@ pub(crate) enum MemberQueryError {
     Address(String),
     #[error("does not respond within {0:?}")]
     Timeout(Duration),
+    #[error("runs an earlier release, which does not have this query")]
+    EarlierRelease,
     #[error("does not respond: {}", call_error(.0))]
     Status(Box<Status>),
 }
@@ -72,7 +74,10 @@ impl MemberClients {
             let query = async {
                 let call = send(self.client(&member.address)?, ObserveRequest { local_only: true, ..request.clone() });
                 let response = timeout(limit, call).await.map_err(|_| MemberQueryError::Timeout(limit))?;
-                response.map(Response::into_inner).map_err(|status| MemberQueryError::Status(Box::new(status)))
+                response.map(Response::into_inner).map_err(|status| match status.code() {
+                    Code::Unimplemented => MemberQueryError::EarlierRelease,
+                    _ => MemberQueryError::Status(Box::new(status)),
+                })
             };
             let (response, problem) = match query.await {
                 Ok(response) => (Some(response), String::new()),

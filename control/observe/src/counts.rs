@@ -147,6 +147,11 @@ pub fn number(count: u64) -> f64 {
     count as f64
 }
 
+/// A count per second. It is 0 if no time has passed.
+pub fn rate(count: u64, seconds: f64) -> f64 {
+    if seconds > 0.0 { number(count) / seconds } else { 0.0 }
+}
+
 /// The percentage that `part` is of `all`, [`rounded`]. It is at most 100, and 0 if both are 0.
 pub fn percent(part: u64, all: u64) -> f64 {
     rounded(100.0 * number(part) / number(all.max(part).max(1)))

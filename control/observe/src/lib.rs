@@ -28,11 +28,14 @@ mod last_uses;
 #[cfg(test)]
 mod load_test;
 mod metrics;
+pub mod monitoring;
 mod objectives;
+pub mod peer_names;
 mod peers;
 mod persistence;
 mod problems;
 mod proxies;
+mod proxy_config;
 mod queries;
 mod report;
 mod requests;

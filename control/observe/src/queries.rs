@@ -40,7 +40,7 @@ impl Observer {
         Ok(visibility::traffic(visible, self.all_reports(request).await?))
     }
 
-    /// The health of each service, and the incidents, in the time range of `request`.
+    /// The health of each service and gateway, and the incidents, in the time range of `request`.
     pub async fn services_of(
         &self,
         visible: &Namespaces,
@@ -48,9 +48,10 @@ impl Observer {
     ) -> Result<ServicesResponse, Status> {
         let view = self.view_of(visible, (u64::try_from(request.until).unwrap_or_default(), request.seconds)).await?;
         let services = view.services(visible).into_iter().map(ServiceHealth::state).collect();
+        let gateways = view.gateways(visible).into_iter().map(ServiceHealth::state).collect();
         let incidents = view.diagnosis.incidents.iter().map(Into::into).collect();
         let TrafficResponse { members, seconds, .. } = &view.traffic;
-        Ok(ServicesResponse { services, members: members.clone(), seconds: *seconds, incidents })
+        Ok(ServicesResponse { services, gateways, members: members.clone(), seconds: *seconds, incidents })
     }
 
     /// The states of the SLOs. With `local_only`, there are none unless this member evaluates them.

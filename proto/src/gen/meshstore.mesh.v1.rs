@@ -2848,6 +2848,762 @@ pub struct ProxyPort {
     #[prost(uint32, tag = "4")]
     pub target_port: u32,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetGraphRequest {
+    /// Only the calls from and to this namespace. Empty means all namespaces.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only the calls from and to the service or gateway with this name. Empty means all names.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The length of the time window, which ends now. 0 means a minute, and the maximum is 30 days.
+    #[prost(uint32, tag = "3")]
+    pub seconds: u32,
+}
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetGraphResponse {
+    /// The time in which the calls were counted. It is shorter than the window if the mesh had no traffic before.
+    #[prost(double, tag = "1")]
+    pub seconds: f64,
+    /// Ordered by caller and callee. Each call is in one edge.
+    #[prost(message, repeated, tag = "2")]
+    pub edges: ::prost::alloc::vec::Vec<GraphEdge>,
+    /// The members that were queried. If one has a problem, the calls of its proxies may be missing.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<MemberStatus>,
+    /// Whether some edges were not counted, because a member has reached its limit `edges-max`.
+    #[prost(bool, tag = "4")]
+    pub edges_omitted: bool,
+    /// Whether any proxy reports its calls now.
+    #[prost(bool, tag = "5")]
+    pub has_reporting_proxies: bool,
+}
+/// The calls from one caller to one callee. Replies of the mesh count only in `replies`.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GraphEdge {
+    /// The caller's app: `NAME`, or `NAME.NAMESPACE` outside the namespace "default". It is "(no proxy)" for a caller
+    /// without an identity. A name in another cluster ends with " in PEER".
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    /// The called service in the same form, with the version of its workloads: for example "reviews.shop v2".
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// "mutual" or "none"; "-" if the callee has answered nothing.
+    #[prost(string, tag = "3")]
+    pub tls: ::prost::alloc::string::String,
+    /// The mean rate of `requests`.
+    #[prost(double, tag = "4")]
+    pub requests_per_second: f64,
+    /// The percentage of all requests and connections that had a server error, had no response, or were refused.
+    #[prost(double, tag = "5")]
+    pub error_percent: f64,
+    /// The median latency in milliseconds; unset without requests.
+    #[prost(double, optional, tag = "6")]
+    pub p50_ms: ::core::option::Option<f64>,
+    /// The 99th percentile of the latency in milliseconds; unset without requests.
+    #[prost(double, optional, tag = "7")]
+    pub p99_ms: ::core::option::Option<f64>,
+    /// The completed requests, with and without a response.
+    #[prost(uint64, tag = "8")]
+    pub requests: u64,
+    /// Responses with a 4xx status, or with a gRPC status such as NOT_FOUND.
+    #[prost(uint64, tag = "9")]
+    pub client_errors: u64,
+    /// Responses with a 5xx status, or with a gRPC status such as INTERNAL.
+    #[prost(uint64, tag = "10")]
+    pub server_errors: u64,
+    /// Requests without a response.
+    #[prost(uint64, tag = "11")]
+    pub no_response: u64,
+    /// Opened TCP connections that carry no HTTP.
+    #[prost(uint64, tag = "12")]
+    pub connections: u64,
+    /// The `connections` that reached no endpoint, or were reset in place of a response.
+    #[prost(uint64, tag = "13")]
+    pub refused_connections: u64,
+    /// The peak number of open TCP connections.
+    #[prost(uint64, tag = "14")]
+    pub open_connections: u64,
+    /// The peak number of requests in progress.
+    #[prost(uint64, tag = "15")]
+    pub active_requests: u64,
+    /// The peak number of requests that have had no response for five seconds or more.
+    #[prost(uint64, tag = "16")]
+    pub hung_requests: u64,
+    /// What a proxy has replied in place of the callee.
+    #[prost(message, repeated, tag = "17")]
+    pub replies: ::prost::alloc::vec::Vec<MeshReplies>,
+    /// Failed attempts after which the request was retried.
+    #[prost(uint64, tag = "18")]
+    pub retried_attempts: u64,
+    /// The bytes from the caller, in requests and in TCP connections.
+    #[prost(uint64, tag = "19")]
+    pub request_bytes: u64,
+    /// The bytes to the caller.
+    #[prost(uint64, tag = "20")]
+    pub response_bytes: u64,
+    /// Why the last request or connection was denied or has failed; empty if no proxy knows that.
+    #[prost(string, tag = "21")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// The requests and connections that a proxy has replied to for one reason.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeshReplies {
+    /// The [outcome](outcomes.md), for example "denied" or "limited".
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    /// Their number.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// The resource that has caused the last of them, as "KIND NAMESPACE/NAME"; unset if none is known.
+    #[prost(string, optional, tag = "3")]
+    pub source: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStatusRequest {
+    /// Only the proxies of this namespace. Empty means all namespaces.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only the proxy with this name, and the proxies of the service or gateway with this name. Empty means all names.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStatusResponse {
+    /// The telemetry backends at each member. A login with only some namespaces gets none.
+    #[prost(message, repeated, tag = "1")]
+    pub backends: ::prost::alloc::vec::Vec<BackendState>,
+    /// The newest revision of the configuration.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    /// The members that were queried. If one has a problem, its proxies may be missing.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<MemberStatus>,
+    /// The connected proxies, and those that have lost their connection recently.
+    #[prost(message, repeated, tag = "4")]
+    pub proxies: ::prost::alloc::vec::Vec<ProxyStatus>,
+}
+/// A member of the control plane.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberStatus {
+    /// The member's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// HOST:PORT of its control plane port.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Why its part of the response is missing or out of date; empty if it is healthy.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// A proxy, or a workload with proxyless gRPC.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyStatus {
+    /// The ID of its xDS node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The namespace of its certificate.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The name that the proxy has chosen.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// "sidecar", "gateway" or "proxyless".
+    #[prost(string, tag = "4")]
+    pub kind: ::prost::alloc::string::String,
+    /// The member that it is connected to.
+    #[prost(string, tag = "5")]
+    pub member: ::prost::alloc::string::String,
+    /// Its joined host or its Kubernetes node, or else its IP address. Empty if that is a loopback address.
+    #[prost(string, tag = "6")]
+    pub host: ::prost::alloc::string::String,
+    /// "starting", "synced", "behind", "rejected" or "disconnected".
+    #[prost(string, tag = "7")]
+    pub config: ::prost::alloc::string::String,
+    /// The number of revisions that it lacks, if it is "behind".
+    #[prost(uint64, tag = "8")]
+    pub revisions_behind: u64,
+    /// When its certificate expires, in seconds of Unix time; 0 if it does not report that.
+    #[prost(int64, tag = "9")]
+    #[cfg_attr(feature = "full", serde(serialize_with = "crate::json::unix_time"))]
+    pub certificate_not_after: i64,
+    /// What is wrong with it, for example "cannot listen on 0.0.0.0:80: in use".
+    #[prost(string, repeated, tag = "10")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether it is shutting down.
+    #[prost(bool, tag = "11")]
+    pub stopping: bool,
+    /// The time since it has lost its connection; 0 while it is connected.
+    #[prost(uint64, tag = "12")]
+    pub disconnected_seconds: u64,
+    /// The identity in its certificate.
+    #[prost(string, tag = "13")]
+    pub spiffe_id: ::prost::alloc::string::String,
+    /// Its program and version, for example "envoy/1.40.0".
+    #[prost(string, tag = "14")]
+    pub client_version: ::prost::alloc::string::String,
+    /// The variant of xDS: "delta" or "sotw" (state of the world).
+    #[prost(string, tag = "15")]
+    pub protocol: ::prost::alloc::string::String,
+    /// The types of xDS resources that it subscribes to.
+    #[prost(message, repeated, tag = "16")]
+    pub types: ::prost::alloc::vec::Vec<TypeStatus>,
+}
+/// What a proxy has acknowledged of one type of xDS resources. The numbers are store revisions, and 0 means none.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TypeStatus {
+    /// For example "type.googleapis.com/envoy.config.cluster.v3.Cluster".
+    #[prost(string, tag = "1")]
+    pub type_url: ::prost::alloc::string::String,
+    /// The last revision that was sent.
+    #[prost(int64, tag = "2")]
+    pub sent: i64,
+    /// The last revision that the proxy has accepted (ACK).
+    #[prost(int64, tag = "3")]
+    pub acknowledged: i64,
+    /// The revision that the proxy has rejected (NACK), until it accepts a fix.
+    #[prost(int64, tag = "4")]
+    pub rejected: i64,
+    /// The proxy's reason for that rejection.
+    #[prost(string, tag = "5")]
+    pub reject_reason: ::prost::alloc::string::String,
+}
+/// A telemetry backend at one member.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackendState {
+    /// The name of the TelemetryBackend.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The member that sends to it.
+    #[prost(string, tag = "2")]
+    pub member: ::prost::alloc::string::String,
+    /// "working", "failing" or "paused": after several failures, it is retried with backoff.
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+    /// Why it failed last; empty while it works.
+    #[prost(string, tag = "4")]
+    #[cfg_attr(feature = "full", serde(skip_serializing_if = "String::is_empty"))]
+    pub error: ::prost::alloc::string::String,
+    /// The queued bytes.
+    #[prost(uint64, tag = "5")]
+    pub queued: u64,
+    /// The queue's capacity in bytes.
+    #[prost(uint64, tag = "6")]
+    pub queue_max: u64,
+    /// The spans, log entries and samples of metrics that were sent since the member's start.
+    #[prost(uint64, tag = "7")]
+    pub sent: u64,
+    /// Those that were dropped.
+    #[prost(uint64, tag = "8")]
+    pub dropped: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListProblemsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListProblemsResponse {
+    /// The most severe is first.
+    #[prost(message, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<Problem>,
+}
+/// Something that is wrong in the mesh now.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Problem {
+    /// Its kind, which is the label "alertname" of its alert. For example "MeshMemberDown".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// "info", "warning" or "critical".
+    #[prost(string, tag = "2")]
+    pub severity: ::prost::alloc::string::String,
+    /// The labels that say what has the problem, such as "namespace" and "service".
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub subject: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The cause, in a sentence.
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
+    /// Details; may be empty.
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub next_step: ::prost::alloc::string::String,
+    /// When it began, in seconds of Unix time.
+    #[prost(uint64, tag = "7")]
+    #[cfg_attr(feature = "full", serde(serialize_with = "crate::json::unix_time"))]
+    pub since: u64,
+    /// "pending", "firing" or "silenced"; "none" if this kind of problem has no alert.
+    #[prost(string, tag = "8")]
+    pub alert: ::prost::alloc::string::String,
+    /// The ID of its cause in the dashboard's service graph; empty without one.
+    #[prost(string, tag = "9")]
+    pub node: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod monitoring_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Each response covers the whole cluster, and needs no quorum. Callers need a user's certificate with the role viewer. A
+    /// login with only some namespaces gets only what concerns those.
+    #[derive(Debug, Clone)]
+    pub struct MonitoringClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> MonitoringClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MonitoringClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MonitoringClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the calls between services, as `meshstore mesh graph` shows them. It fails with `NOT_FOUND` if the request
+        /// names a namespace or a name without a service or gateway.
+        pub async fn get_graph(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetGraphRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetGraphResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Monitoring/GetGraph",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Monitoring", "GetGraph"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the members and the proxies, as `meshstore mesh status` shows them. It fails with `NOT_FOUND` if the request
+        /// names a namespace or a name without a proxy.
+        pub async fn get_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Monitoring/GetStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Monitoring", "GetStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists what is wrong in the mesh now, as `meshstore mesh alerts` does.
+        pub async fn list_problems(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Monitoring/ListProblems",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Monitoring", "ListProblems"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod monitoring_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MonitoringServer.
+    #[async_trait]
+    pub trait Monitoring: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the calls between services, as `meshstore mesh graph` shows them. It fails with `NOT_FOUND` if the request
+        /// names a namespace or a name without a service or gateway.
+        async fn get_graph(
+            &self,
+            request: tonic::Request<super::GetGraphRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetGraphResponse>,
+            tonic::Status,
+        >;
+        /// Returns the members and the proxies, as `meshstore mesh status` shows them. It fails with `NOT_FOUND` if the request
+        /// names a namespace or a name without a proxy.
+        async fn get_status(
+            &self,
+            request: tonic::Request<super::GetStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        >;
+        /// Lists what is wrong in the mesh now, as `meshstore mesh alerts` does.
+        async fn list_problems(
+            &self,
+            request: tonic::Request<super::ListProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Each response covers the whole cluster, and needs no quorum. Callers need a user's certificate with the role viewer. A
+    /// login with only some namespaces gets only what concerns those.
+    #[derive(Debug)]
+    pub struct MonitoringServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MonitoringServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MonitoringServer<T>
+    where
+        T: Monitoring,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/meshstore.mesh.v1.Monitoring/GetGraph" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetGraphSvc<T: Monitoring>(pub Arc<T>);
+                    impl<
+                        T: Monitoring,
+                    > tonic::server::UnaryService<super::GetGraphRequest>
+                    for GetGraphSvc<T> {
+                        type Response = super::GetGraphResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetGraphRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitoring>::get_graph(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetGraphSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Monitoring/GetStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStatusSvc<T: Monitoring>(pub Arc<T>);
+                    impl<
+                        T: Monitoring,
+                    > tonic::server::UnaryService<super::GetStatusRequest>
+                    for GetStatusSvc<T> {
+                        type Response = super::GetStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitoring>::get_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Monitoring/ListProblems" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListProblemsSvc<T: Monitoring>(pub Arc<T>);
+                    impl<
+                        T: Monitoring,
+                    > tonic::server::UnaryService<super::ListProblemsRequest>
+                    for ListProblemsSvc<T> {
+                        type Response = super::ListProblemsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListProblemsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitoring>::list_problems(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListProblemsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MonitoringServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Monitoring";
+    impl<T> tonic::server::NamedService for MonitoringServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// The values that a transaction has replaced, as the store had them. It is stored encrypted, and never sent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplacedVersions {
@@ -2868,20 +3624,6 @@ pub struct ReplacedVersion {
     pub mod_revision: i64,
     #[prost(int64, tag = "5")]
     pub version: i64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TypeStatus {
-    #[prost(string, tag = "1")]
-    pub type_url: ::prost::alloc::string::String,
-    /// Store revisions; 0 means none.
-    #[prost(int64, tag = "2")]
-    pub sent: i64,
-    #[prost(int64, tag = "3")]
-    pub acknowledged: i64,
-    #[prost(int64, tag = "4")]
-    pub rejected: i64,
-    #[prost(string, tag = "5")]
-    pub reject_reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyState {
@@ -4310,29 +5052,73 @@ pub struct ProxiesResponse {
     #[prost(string, repeated, tag = "5")]
     pub unserved_gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A telemetry backend at one member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackendState {
+pub struct ProxyConfigRequest {
     #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
+    pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
-    pub member: ::prost::alloc::string::String,
-    /// "working", "failing" or "paused": after several failures, it is retried with backoff.
+    pub name: ::prost::alloc::string::String,
+    /// The type whose entries are returned: "listeners", "routes", "clusters", "endpoints" or "secrets". Empty means none.
     #[prost(string, tag = "3")]
-    pub state: ::prost::alloc::string::String,
-    /// Why it failed last; empty while it works.
+    pub r#type: ::prost::alloc::string::String,
+    /// Only the streams of the responding member. Set in requests between members.
+    #[prost(bool, tag = "4")]
+    pub local_only: bool,
+}
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyConfigResponse {
+    /// Most proxies have one stream. Proxyless gRPC may have one for each target.
+    #[prost(message, repeated, tag = "1")]
+    pub streams: ::prost::alloc::vec::Vec<XdsStream>,
+    /// The other members that were queried.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<MemberStatus>,
+    /// Some streams or entries were left out, because a member has reached the limit of a response.
+    #[prost(bool, tag = "3")]
+    pub truncated: bool,
+}
+/// What a member has sent on one xDS stream.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct XdsStream {
+    /// The ID of the xDS node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub spiffe_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_version: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
-    pub error: ::prost::alloc::string::String,
-    /// Queued bytes, and the queue's capacity.
-    #[prost(uint64, tag = "5")]
-    pub queued: u64,
-    #[prost(uint64, tag = "6")]
-    pub queue_max: u64,
-    /// Spans, log entries and samples of metrics, since the member's start.
-    #[prost(uint64, tag = "7")]
-    pub sent: u64,
-    #[prost(uint64, tag = "8")]
-    pub dropped: u64,
+    pub member: ::prost::alloc::string::String,
+    /// Why `types` and `entries` are missing; empty if they are not.
+    #[prost(string, tag = "5")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "6")]
+    pub types: ::prost::alloc::vec::Vec<XdsTypeSummary>,
+    /// The filter chains, routes, clusters, endpoints or secrets of the requested type, each as a JSON object.
+    #[prost(string, repeated, tag = "7")]
+    #[cfg_attr(feature = "full", serde(serialize_with = "crate::json::documents"))]
+    pub entries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The resources of one type that a stream has sent.
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct XdsTypeSummary {
+    /// For example "listeners" or "virtual hosts".
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub resources: u64,
+    /// The revision of the configuration that they were compiled from; 0 before the first response.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    /// "accepted", "pending" or "rejected".
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    /// The proxy's reason for a rejection, without the words that it may have quoted from confidential fields.
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// Traffic from one peer to another.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4440,6 +5226,9 @@ pub struct ServicesResponse {
     /// The one that affects the most services is first.
     #[prost(message, repeated, tag = "4")]
     pub incidents: ::prost::alloc::vec::Vec<Incident>,
+    /// The gateways that have a proxy. Their `endpoints` are those proxies.
+    #[prost(message, repeated, tag = "5")]
+    pub gateways: ::prost::alloc::vec::Vec<ServiceState>,
 }
 /// An unhealthy service that is the root cause, and those that it affects.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4783,6 +5572,7 @@ pub struct RolloutVersion {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlertsRequest {}
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlertsResponse {
     /// The most severe is first.
@@ -4794,39 +5584,7 @@ pub struct AlertsResponse {
     #[prost(string, repeated, tag = "3")]
     pub receivers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Something that is wrong in the mesh now.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Problem {
-    /// Its kind, which is the label "alertname" of its alert. For example "MeshMemberDown".
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// "info", "warning" or "critical".
-    #[prost(string, tag = "2")]
-    pub severity: ::prost::alloc::string::String,
-    /// The labels that say what has the problem, such as "namespace" and "service".
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub subject: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The cause, in a sentence.
-    #[prost(string, tag = "4")]
-    pub summary: ::prost::alloc::string::String,
-    /// Details; may be empty.
-    #[prost(string, tag = "5")]
-    pub description: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub next_step: ::prost::alloc::string::String,
-    /// When it began, in seconds of Unix time.
-    #[prost(uint64, tag = "7")]
-    pub since: u64,
-    /// "pending", "firing" or "silenced"; "none" if this kind of problem has no alert.
-    #[prost(string, tag = "8")]
-    pub alert: ::prost::alloc::string::String,
-    /// The ID of its cause in the dashboard's service graph; empty without one.
-    #[prost(string, tag = "9")]
-    pub node: ::prost::alloc::string::String,
-}
+#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Silence {
     #[prost(string, tag = "1")]
@@ -4839,6 +5597,7 @@ pub struct Silence {
     >,
     /// In seconds of Unix time.
     #[prost(uint64, tag = "3")]
+    #[cfg_attr(feature = "full", serde(serialize_with = "crate::json::unix_time"))]
     pub ends_at: u64,
     /// The SPIFFE ID of the administrator who has created it.
     #[prost(string, tag = "4")]
@@ -5128,6 +5887,31 @@ pub mod observe_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Proxies"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the xDS resources that were sent to a proxy, without their secrets. Callers need the same certificates.
+        pub async fn proxy_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProxyConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProxyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/ProxyConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "ProxyConfig"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the traffic in the whole cluster, by default that of the last minute. Callers need the same certificates.
@@ -5545,6 +6329,14 @@ pub mod observe_server {
             &self,
             request: tonic::Request<super::ObserveRequest>,
         ) -> std::result::Result<tonic::Response<super::ProxiesResponse>, tonic::Status>;
+        /// Returns the xDS resources that were sent to a proxy, without their secrets. Callers need the same certificates.
+        async fn proxy_config(
+            &self,
+            request: tonic::Request<super::ProxyConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProxyConfigResponse>,
+            tonic::Status,
+        >;
         /// Returns the traffic in the whole cluster, by default that of the last minute. Callers need the same certificates.
         async fn traffic(
             &self,
@@ -5816,6 +6608,51 @@ pub mod observe_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProxiesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/ProxyConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProxyConfigSvc<T: Observe>(pub Arc<T>);
+                    impl<
+                        T: Observe,
+                    > tonic::server::UnaryService<super::ProxyConfigRequest>
+                    for ProxyConfigSvc<T> {
+                        type Response = super::ProxyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProxyConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::proxy_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProxyConfigSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

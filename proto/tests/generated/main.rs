@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command}
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
-const FILES: [&str; 24] = [
+const FILES: [&str; 25] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -30,6 +30,7 @@ const FILES: [&str; 24] = [
     "meshstore/internal/workloads.proto",
     "meshstore/key_browser.proto",
     "meshstore/mesh.proto",
+    "meshstore/monitoring.proto",
     "meshstore/upgrade.proto",
     "prometheus/remote_write.proto",
     "spiffe/workload.proto",
@@ -40,14 +41,42 @@ const ETCD_FILES: [&str; 5] =
     ["etcd/auth.proto", "etcd/election.proto", "etcd/kv.proto", "etcd/lock.proto", "etcd/rpc.proto"];
 
 /// The files in [`proto::API_DESCRIPTORS`], in the order of the book's reference.
-const API_FILES: [&str; 7] = [
+const API_FILES: [&str; 8] = [
     "meshstore/mesh.proto",
     "meshstore/explain.proto",
+    "meshstore/monitoring.proto",
     "meshstore/ca.proto",
     "istio/ca.proto",
     "meshstore/federation.proto",
     "meshstore/key_browser.proto",
     "meshstore/upgrade.proto",
+];
+
+/// The messages of `meshstore.mesh.v1` that commands print as JSON and YAML.
+const PRINTED_MESSAGES: [&str; 14] = [
+    "AlertsResponse",
+    "BackendState",
+    "GetGraphResponse",
+    "GetStatusResponse",
+    "GraphEdge",
+    "MemberStatus",
+    "MeshReplies",
+    "Problem",
+    "ProxyConfigResponse",
+    "ProxyStatus",
+    "Silence",
+    "TypeStatus",
+    "XdsStream",
+    "XdsTypeSummary",
+];
+
+/// Their fields that are not printed as they are, each with its attribute for serde.
+const PRINTED_FIELDS: [(&str, &str); 5] = [
+    ("BackendState.error", r#"skip_serializing_if = "String::is_empty""#),
+    ("Problem.since", r#"serialize_with = "crate::json::unix_time""#),
+    ("ProxyStatus.certificate_not_after", r#"serialize_with = "crate::json::unix_time""#),
+    ("Silence.ends_at", r#"serialize_with = "crate::json::unix_time""#),
+    ("XdsStream.entries", r#"serialize_with = "crate::json::documents""#),
 ];
 
 #[test]
@@ -73,6 +102,14 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.btree_map("Edge.reply_reasons");
     // The error of the client holds one.
     let builder = builder.type_attribute(".meshstore.mesh.v1.Rejection", "#[derive(Eq)]");
+    let builder = PRINTED_MESSAGES.iter().fold(builder, |builder, message| {
+        let attribute = r#"#[cfg_attr(feature = "full", derive(serde::Serialize), serde(rename_all = "camelCase"))]"#;
+        builder.type_attribute(format!(".meshstore.mesh.v1.{message}"), attribute)
+    });
+    let builder = PRINTED_FIELDS.iter().fold(builder, |builder, (field, attribute)| {
+        let attribute = format!(r#"#[cfg_attr(feature = "full", serde({attribute}))]"#);
+        builder.field_attribute(format!(".meshstore.mesh.v1.{field}"), attribute)
+    });
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
     fs::write(generated.path().join("etcd.binpb"), protoc(&ETCD_FILES, &[])?)?;
     fs::write(generated.path().join("api.binpb"), protoc(&API_FILES, &["--include_imports"])?)?;

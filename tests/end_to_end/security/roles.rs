@@ -56,7 +56,8 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.KeyBrowser", "ListKeys DescribeKey ListGrants", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get ListStatuses Describe Watch History Diff", "vea"),
-    ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment CreateSilence DeleteSilence", "a"),
+    ("meshstore.mesh.v1.Monitoring", "GetGraph GetStatus ListProblems", "vea"),
+    ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment ProxyConfig CreateSilence DeleteSilence", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests SyncLogouts", "wa"),
     (
         "meshstore.mesh.v1.Observe",
@@ -116,7 +117,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    let public = ["ca", "explain", "federation", "key_browser", "mesh"].map(str::to_owned);
+    let public = ["ca", "explain", "federation", "key_browser", "mesh", "monitoring"].map(str::to_owned);
     let internal = ["authz", "member", "observe", "peering", "proofs", "ratelimit", "workloads"];
     for file in public.into_iter().chain(internal.map(|name| format!("internal/{name}"))) {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();

@@ -25,8 +25,8 @@ use super::{
     sums::{TrafficSums, merged_edges},
 };
 use crate::{
-    Observer, ResponseCache, edges::both_sides, explain_service::PlannedEffects, history::MINUTE, report::unix_time,
-    visibility,
+    Observer, ResponseCache, counts, edges::both_sides, explain_service::PlannedEffects, history::MINUTE,
+    report::unix_time, visibility,
 };
 
 /// Enough for the live view, and for a few users who query earlier time ranges.
@@ -221,6 +221,18 @@ impl MeshView {
         }
         received.retain(|(namespace, _), _| visible.contains(namespace));
         received.into_iter().map(|(name, traffic)| ServiceHealth::new(self, &NodeKey::Service(name), traffic)).collect()
+    }
+
+    /// The visible gateways that have a proxy. Their endpoints are their proxies that are not lost.
+    pub(crate) fn gateways(&self, visible: &Namespaces) -> Vec<ServiceHealth> {
+        let edges = merged_edges(&self.catalog, &self.traffic.edges);
+        let health = |node: &NodeKey| {
+            let received = counts::sum(edges.iter().filter(|((_, to), _)| to == node).map(|(_, edge)| &edge.traffic));
+            let endpoints = self.catalog.placements(node).values().filter(|placement| !placement.is_lost).count();
+            ServiceHealth { endpoints, ..ServiceHealth::new(self, node, received) }
+        };
+        let gateways = self.catalog.nodes_with(|_| true).filter(|node| matches!(node, NodeKey::Gateway(_)));
+        gateways.filter(|node| visible.contains(node.namespace())).map(health).collect()
     }
 
     /// The proxies that should be running. That leaves out a proxy that is stopping, and a disconnected proxy whose

@@ -7,10 +7,11 @@ use proto::{
     mesh::{
         AccessLogEntries, AccessLogEntry, AlertsRequest, AlertsResponse, CallsResponse, CreateSilenceRequest,
         DeleteSilenceRequest, DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest,
-        ListSegmentsResponse, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-        RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
-        SignInResponse, Silence, SyncLogoutsRequest, SyncLogoutsResponse, TapConfig, TapRequest, TraceRequest,
-        TraceResponse, TrafficResponse, observe_server::Observe,
+        ListSegmentsResponse, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse,
+        ProxyConfigRequest, ProxyConfigResponse, ProxyReport, RecordedRequestsRequest, ReportResponse, RolloutsRequest,
+        RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, Silence, SyncLogoutsRequest,
+        SyncLogoutsResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+        observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -92,6 +93,10 @@ impl Observe for FakeControlPlane {
     }
 
     async fn proxies(&self, _: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn proxy_config(&self, _: Request<ProxyConfigRequest>) -> Result<Response<ProxyConfigResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 
