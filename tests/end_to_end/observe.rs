@@ -1,4 +1,4 @@
-//! `mesh status` and `mesh graph`: their output for a running mesh.
+//! `mesh status`, `mesh graph`, `mesh top` and `mesh proxy-config`: their output for a running mesh.
 
 use std::{net::TcpListener, path::Path};
 
@@ -26,6 +26,20 @@ async fn the_graph_shows_calls_between_services() {
     assert!(edge["requests"].as_u64() > Some(0) && edge["p50Ms"].as_f64() > Some(0.0), "{edge}");
     let table = mesh.mesh(&["graph"]).await.unwrap();
     assert!(!table.contains("(no proxy)"), "the callee's report is not shown:\n{table}");
+
+    for (command, shown, hidden) in [
+        ("graph ratings", "details", "reviews"),
+        ("status default/ratings", "default/ratings", "details"),
+        ("top ratings -A", "default/ratings", "details"),
+    ] {
+        let table = mesh.mesh(&Vec::from_iter(command.split(' '))).await.unwrap();
+        assert!(table.contains(shown) && !table.contains(hidden), "{command}:\n{table}");
+    }
+    assert!(mesh.mesh(&["graph", "reviews"]).await.unwrap().starts_with("No request"));
+    for command in ["graph", "status", "top"] {
+        let error = mesh.mesh(&[command, "ratings", "-n", "shop"]).await.unwrap_err();
+        assert!(error.contains("the namespace shop has no "), "{command}: {error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -79,5 +79,7 @@ async fn an_envoys_traffic_spans_and_logs_arrive() {
             .then_some(())
     })
     .await;
+    let routes = mesh.mesh(&["proxy-config", "envoy", "routes"]).await.unwrap();
+    assert!(routes.contains("outbound|9080||ratings.default.svc.cluster.local"), "{routes}");
     assert_eq!(envoy.rejected_updates().await, Vec::<String>::new());
 }

@@ -105,6 +105,11 @@ async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request()
 
     for at in 0..3 {
         mesh.servers[at].upgrade(meshstore());
+        if at == 0 {
+            // The command has this release, and all servers still have the previous one.
+            assert!(mesh.admin("mesh status").await.contains("gateway"));
+            assert!(mesh.admin("mesh graph").await.contains("captured"));
+        }
         mesh.servers[at].terminate("server").await;
         mesh.start_server(at).await;
         mesh.served().await;

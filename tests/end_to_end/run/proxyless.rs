@@ -147,6 +147,9 @@ async fn open_channels_follow_routes_and_endpoints() {
         (all.len() == 4 && all.iter().all(|one| one["kind"] == "proxyless" && one["config"] == "synced")).then_some(())
     };
     eventually("one synced row for each workload", synced).await;
+    let routes =
+        host.run("meshstore mesh proxy-config $(meshstore mesh status | grep -om1 '^default/shop[^ ]*') routes").await;
+    assert!(routes.as_ref().is_ok_and(|routes| routes.contains("echo.default")), "{routes:?}");
     assert!(!host.log("go-client").contains("closed an xDS stream"));
 
     expect(&host, "late:7003/Name", "unavailable").await;

@@ -116,6 +116,29 @@ async fn traffic_metrics_and_slos_survive_a_restart_and_the_loss_of_their_member
     has_everything(&cluster, 2).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn each_member_shows_an_administrator_the_configuration_of_a_proxy() {
+    let cluster = Cluster::of_three().await;
+    fs::write(cluster.path("resources.yaml"), resources(free_port().port()) + ROUTE).unwrap();
+    mesh(&cluster, 0, &["apply", "-f", &cluster.path("resources.yaml")]).await.unwrap();
+    let _gateway = start_gateway(&cluster).await;
+    // Two of the members do not have the gateway's stream.
+    for at in 0..3 {
+        eventually("the accepted route", || async {
+            let config = json(&cluster, at, &["proxy-config", "default/front", "routes"]).await?;
+            let [stream] = &config["streams"].as_array()?[..] else { return None };
+            let is_accepted = stream["types"].as_array()?.iter().all(|one| one["state"] == "accepted");
+            let mut destinations = stream["entries"].as_array()?.iter().map(|route| &route["destination"][0]);
+            (is_accepted && destinations.any(|to| to == "outbound|80||orders.default.svc.cluster.local")).then_some(())
+        })
+        .await;
+    }
+    let table = mesh(&cluster, 1, &["proxy-config", "front", "endpoints"]).await.unwrap();
+    assert!(table.contains("orders.default"), "{table}");
+    let error = mesh(&cluster, 1, &["proxy-config", "front", "-n", "shop"]).await.unwrap_err();
+    assert!(error.contains("no proxy shop/front is connected"), "{error}");
+}
+
 async fn json(cluster: &Cluster, at: usize, args: &[&str]) -> Option<Value> {
     serde_json::from_str(&mesh(cluster, at, &[args, &["-o", "json"]].concat()).await.ok()?).ok()
 }
