@@ -89,7 +89,7 @@ async fn documents_keep_the_conventions() {
         ("mesh graph", "/edges/0"),
         ("mesh top", "/services/0"),
         ("mesh status", "/proxies/0"),
-        ("mesh proxy-config details secrets", "/streams/0/types/0"),
+        ("mesh proxy-config details-v1 secrets", "/streams/0/types/0"),
         ("mesh requests", "/requests/0/time"),
         ("mesh slo", "/objectives/0/burnRates/0"),
         ("mesh alerts", "/silences/0"),
