@@ -102,7 +102,7 @@ pub(super) async fn fetch(
     }
 }
 
-fn print(
+pub(super) fn print(
     certificates: &[IssuedCertificate],
     proxies: &ProxiesByCertificate,
     output: Output,

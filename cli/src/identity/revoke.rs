@@ -1,12 +1,16 @@
 //! `identity revoke`: revokes certificates before they expire.
 
-use std::{fs, io::Write, path::Path};
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+};
 
-use ca::{JoinToken, TokenId};
-use client::ca::RevocationTarget;
+use ca::{JoinToken, Time, TokenId};
+use client::ca::{PlanRevocationResponse, RevocationTarget};
 use serde_json::json;
 
-use super::revocation_warnings;
+use super::{list, revocation_warnings, text::ProxiesByCertificate};
 use crate::{
     document::Output,
     failure::Failure,
@@ -26,6 +30,7 @@ use crate::{
     after_help = "Examples: a service account; a certificate, by the serial number that 'identity list' prints; a key that was
 copied; a token, with all certificates that descend from it
   meshstore identity revoke default/reviews --reason 'host was stolen'
+  meshstore identity revoke --serial 4a5d1c… --dry-run
   meshstore identity revoke --serial 4a5d1c… --reason 'certificate was copied'
   meshstore identity revoke --key stolen.crt --reason 'key was published'
   meshstore identity revoke --token token.txt --reason 'token was in a log'"
@@ -46,8 +51,11 @@ pub(crate) struct RevokeArgs {
     #[arg(long, value_name = "FILE|ID", group = "target", value_parser = token)]
     token: Option<TokenId>,
     /// The reason. The CA log records it, with your name
-    #[arg(long, value_name = "TEXT")]
-    reason: String,
+    #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
+    reason: Option<String>,
+    /// Revoke nothing, and list the certificates that would be revoked, with the proxies that use them
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     output: Output,
     #[command(flatten)]
@@ -56,16 +64,25 @@ pub(crate) struct RevokeArgs {
 
 impl RevokeArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { identity, serial, key, token, reason, output, admin } = self;
+        let Self { identity, serial, key, token, reason, dry_run, output, admin } = self;
         let by_bytes = serial.map(|serial| RevocationTarget::Serial(serial.to_vec().into()));
         let by_bytes = by_bytes.or(key.map(|hash| RevocationTarget::Key(hash.to_vec().into())));
         let by_bytes = by_bytes.or(token.map(|id| RevocationTarget::Token(id.to_string())));
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke"))?;
         let client = admin.client().await?;
+        if dry_run {
+            let PlanRevocationResponse { certificates, total } =
+                client.plan_revocation(target).await.map_err(failed)?;
+            if total as usize > certificates.len() {
+                writeln!(io::stderr(), "warning: only {} of {total} certificates are listed", certificates.len())?;
+            }
+            let proxies = ProxiesByCertificate::fetch(&client).await?;
+            return list::print(&certificates, &proxies, output, Time::now(), &mut io::stdout().lock());
+        }
         // Queried first, since the administrator may be revoking the certificate of this connection.
         let is_federated = has_peers(&client).await?;
-        let revoked = client.revoke(target, &reason).await.map_err(failed)?;
+        let revoked = client.revoke(target, &reason.unwrap_or_default()).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
         let service_account = identity.as_deref().map(cell::short_identity);
         revocation_warnings::warn_of_open_connections(&client).await?;

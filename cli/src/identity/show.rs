@@ -2,13 +2,12 @@
 
 use std::io::{self, Write};
 
-use ca::{Time, proof::verify_inclusion};
+use ca::{Time, proof::verify_serial};
 use client::{
     Client, ClientError,
     identity::{Attestation, IssuedCertificate, Kind, ListIssuedRequest, ProveRequest},
 };
 use serde::Serialize;
-use tls::TrustBundle;
 use types::SpiffeId;
 
 use super::{
@@ -88,13 +87,14 @@ impl ShowArgs {
         let certificate = certificate.ok_or_else(missing)?;
         let renewed = earlier(&client, &certificate).await?;
         let proof = match client.prove(ProveRequest { serial: certificate.serial.clone(), first_tree_size: 0 }).await {
-            Ok(response) => Ok(ProofFile::from(response)),
+            Ok(response) => {
+                let verified = verify_serial(&response, &certificate.serial, bundle::fetch(&client).await?.roots());
+                verified.map_err(|error| Failure::error(format!("the server's proof is wrong: {error}")))?;
+                Ok(ProofFile::from(response))
+            }
             Err(ClientError::Rejected { text, .. }) => Err(text),
             Err(error) => return Err(failed(error)),
         };
-        if let Ok(proof) = &proof {
-            check(proof, &bundle::fetch(&client).await?)?;
-        }
         let proxies = ProxiesByCertificate::fetch(&client).await?;
         print(
             &CertificateDetails { certificate, renewed, proof },
@@ -130,16 +130,6 @@ fn renews(one: &IssuedCertificate) -> Option<String> {
         Some(Attestation { kind: Some(Kind::Certificate(serial)) }) if !serial.is_empty() => Some(serial.clone()),
         _ => None,
     }
-}
-
-fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
-    let head = proof.tree_head()?;
-    let Some(inclusion) = &proof.inclusion else { return Ok(()) };
-    let path = inclusion.path()?;
-    let verified = head.verify(roots.roots());
-    let verified =
-        verified.and_then(|()| verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &path));
-    verified.map_err(|error| Failure::error(format!("the server's proof is wrong: {error}")))
 }
 
 fn print(
