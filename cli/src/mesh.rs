@@ -4,7 +4,9 @@ mod alerts;
 mod analyze;
 mod conditions;
 mod create;
+mod describe;
 mod diff;
+mod edit;
 mod explain;
 mod files;
 mod get_watch;
@@ -404,6 +406,8 @@ pub(crate) enum Mesh {
   meshstore mesh get workloadentries --watch
   meshstore mesh get all -A -o wide")]
     Get(GetArgs),
+    Describe(describe::DescribeArgs),
+    Edit(edit::EditArgs),
     /// Deletes resources, all of them or none
     #[command(after_help = "Examples:
   meshstore mesh delete virtualservice reviews
@@ -542,6 +546,8 @@ impl Mesh {
         match self {
             Self::Apply(arguments) => arguments.run().await,
             Self::Get(arguments) => arguments.run().await,
+            Self::Describe(arguments) => arguments.run().await,
+            Self::Edit(arguments) => arguments.run().await,
             Self::Delete(arguments) => arguments.run().await,
             Self::Create(command) => command.run().await,
             Self::History(arguments) => arguments.run().await,

@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// The exit status if calls would break, as that of `terraform plan -detailed-exitcode` for changes.
-const BREAKS: Exit = Exit::Command(2);
+pub(super) const BREAKS: Exit = Exit::Command(2);
 /// More than the default of the server's `--limit plan-timeout`.
-const REPLAY_TIME: Duration = Duration::from_mins(1);
+pub(super) const REPLAY_TIME: Duration = Duration::from_mins(1);
 /// The most proxies that the text names.
 const NAMED_PROXIES_MAX: usize = 10;
 
@@ -91,7 +91,7 @@ fn count(plan: &PlanResponse, effect: Effect) -> usize {
     plan.calls.iter().filter(|call| call.effect() == effect).count()
 }
 
-fn broken(plan: &PlanResponse) -> usize {
+pub(super) fn broken(plan: &PlanResponse) -> usize {
     count(plan, Effect::Denied) + count(plan, Effect::Fails)
 }
 
@@ -150,7 +150,7 @@ fn document(plan: &PlanResponse, warnings: Vec<String>) -> PlanDocument<'_> {
     }
 }
 
-fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {
     let changes = if plan.diffs.is_empty() { "No resource changes.\n".to_owned() } else { diff::render(&plan.diffs) };
     let mut names = proxy_names(plan);
     if names.len() > NAMED_PROXIES_MAX {
