@@ -121,10 +121,10 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
         return tour::run(bookinfo, terminal).await;
     }
     let api_keys = bookinfo.add_showcase().await?;
-    print_dashboard(bookinfo, terminal, !args.no_traffic);
+    print_dashboard(&sign_in_link(bookinfo).await?, terminal, !args.no_traffic);
     print_suggestions(bookinfo, terminal)?;
     if let Some(open) = args.open {
-        open(&dashboard_url(bookinfo));
+        open(&sign_in_link(bookinfo).await?);
     }
     tokio::select! {
         exited = background_traffic::run(bookinfo.topology.clone(), api_keys), if !args.no_traffic => exited,
@@ -156,12 +156,14 @@ fn page_url(bookinfo: &Bookinfo) -> String {
     format!("http://{}/productpage", bookinfo.topology.page)
 }
 
-fn dashboard_url(bookinfo: &Bookinfo) -> String {
-    format!("http://{}/dashboard/", bookinfo.topology.etcd)
+/// A link to the dashboard that signs one browser in as the administrator. Later uses of it are anonymous.
+async fn sign_in_link(bookinfo: &Bookinfo) -> anyhow::Result<String> {
+    let command = command_lines::administration(&bookinfo.dir, &bookinfo.topology, &["dashboard", "--no-open"]);
+    Ok(command.run().await?.trim().to_owned())
 }
 
-fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_traffic: bool) {
-    terminal.heading(&dashboard_url(bookinfo));
+fn print_dashboard(link: &str, terminal: Terminal, has_traffic: bool) {
+    terminal.heading(link);
     terminal.line("  The dashboard: the service graph, with request rates, latencies and errors.");
     if has_traffic {
         terminal.line("  A load generator uses the page below, its API and the store; --no-traffic turns it off.");
@@ -178,6 +180,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) -> anyhow::Result<
     terminal.heading("Try");
     for (what, command) in [
         ("in another terminal, go to the demo's directory", dir.write_cli(topology.mesh)?),
+        ("sign in to the dashboard again, as the administrator", "./meshstore dashboard".to_owned()),
         ("show the service graph", "./meshstore mesh graph".to_owned()),
         ("route all requests to v1", apply("all-v1.yaml")),
         ("route 10 % of the reviews to v3", apply("reviews-90-10.yaml")),

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     Args, background_traffic,
     bookinfo::{Bookinfo, eventually},
-    command_lines, dashboard_url, examples, page_url, report_exits, stop_signal,
+    command_lines, examples, page_url, report_exits, sign_in_link, stop_signal,
     terminal::Terminal,
     topology::{EAST, WEST},
     tour,
@@ -45,7 +45,7 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
     let api_keys = east.add_showcase().await?;
     print_suggestions([(EAST, east), (WEST, west)], terminal)?;
     if let Some(open) = args.open {
-        open(&dashboard_url(east));
+        open(&sign_in_link(east).await?);
     }
     tokio::select! {
         exited = background_traffic::run(east.topology.clone(), api_keys), if !args.no_traffic => exited,
@@ -85,7 +85,7 @@ fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) -> an
         let enter = cluster.dir.write_cli(cluster.topology.mesh)?;
         terminal.heading(&format!("Cluster {name}"));
         terminal.line(&format!("  page       {}", page_url(cluster)));
-        terminal.line(&format!("  dashboard  {}", dashboard_url(cluster)));
+        terminal.line(&format!("  dashboard  http://{}/dashboard/", cluster.topology.etcd));
         terminal.line(&format!("  peering\n    {enter}\n    ./meshstore federation status"));
     }
     terminal.line("\n  The page shows which cluster has served its reviews. Press Ctrl-C to stop.");

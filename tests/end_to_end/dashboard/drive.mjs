@@ -38,7 +38,6 @@ try {
   await browser.close();
 }
 
-/** The demo's dashboard is anonymous, so only the sample can silence an alert. */
 async function listsTheAlert(page) {
   await page.getByRole("link", { name: "Alerts", exact: true }).click();
   const problems = page.getByRole("table", { name: "Problems" });
