@@ -20,7 +20,7 @@ macro_rules! tasks {
 }
 
 tasks! {
-    access_logs alerts api_management authorization canary circuit_breaking cors dashboard egress egress_gateway exec
+    access_logs alerts api_management authorization canary circuit_breaking cors dashboard edit egress egress_gateway exec
     external_authorization fault_injection gateway_api gitops health health_checks history incident ingress ingress_tls jwt
     kubernetes_ingress load_balancing locality lua mesh_config metrics mirroring mtls plugged_in_ca proxy_settings
     rate_limiting request_routing retries roles rollout route_settings sidecar_scope slos timeouts tracing
