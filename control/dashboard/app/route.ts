@@ -1,7 +1,17 @@
 // Hash routing. The fragment has the page, and as its query all that the user has chosen, so that a link shows the same.
 import { batch, signal } from "@preact/signals";
 
-const PAGES_WITHOUT_SUBJECT = ["services", "hosts", "alerts", "changes", "apis", "configuration", "identity", "store", "mesh"] as const;
+const PAGES_WITHOUT_SUBJECT = [
+  "services",
+  "hosts",
+  "alerts",
+  "changes",
+  "apis",
+  "configuration",
+  "identity",
+  "store",
+  "mesh",
+] as const;
 
 export type Route =
   | { page: "map" }

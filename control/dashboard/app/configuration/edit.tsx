@@ -60,9 +60,13 @@ export function Edit({ draftKey, original, stored, namespace, isInKubernetes, ca
   return (
     <>
       <section aria-label="Editor">
-        {isInKubernetes && <p class="note">Kubernetes owns this resource. Plan your change here, and apply it with kubectl.</p>}
+        {isInKubernetes && (
+          <p class="note">Kubernetes owns this resource. Plan your change here, and apply it with kubectl.</p>
+        )}
         {text.includes("(redacted)") && (
-          <p class="note degraded">Type each value that says (redacted) again. The stored values are never shown or merged.</p>
+          <p class="note degraded">
+            Type each value that says (redacted) again. The stored values are never shown or merged.
+          </p>
         )}
         {stored && <Conflict text={text} stored={stored} onContinue={(next) => editor?.replace(next)} />}
         <div class="editor" ref={host} />
@@ -134,7 +138,11 @@ function Conflict({ text, stored, onContinue }: ConflictProperties) {
       <b>This resource was changed while you were editing it.</b>
       <RevisionDiffs from={base} to={stored.modRevision} filter={nameOf(stored)} />
       <p>Add what you want to keep of that change to your text. The plan will show what your text would undo.</p>
-      <button type="button" class="action" onClick={() => onContinue(text.replace(RESOURCE_VERSION, `$1"${stored.modRevision}"`))}>
+      <button
+        type="button"
+        class="action"
+        onClick={() => onContinue(text.replace(RESOURCE_VERSION, `$1"${stored.modRevision}"`))}
+      >
         Continue on revision {stored.modRevision}
       </button>
     </div>
@@ -146,7 +154,11 @@ function CopyButton({ text }: { text: string }) {
   const [copied, setCopied] = useState<string>();
   if (!navigator.clipboard) return null;
   return (
-    <button type="button" class="action" onClick={() => navigator.clipboard.writeText(text).then(() => setCopied(text))}>
+    <button
+      type="button"
+      class="action"
+      onClick={() => navigator.clipboard.writeText(text).then(() => setCopied(text))}
+    >
       {copied === text ? "Copied" : "Copy"}
     </button>
   );

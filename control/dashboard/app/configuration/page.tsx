@@ -67,9 +67,15 @@ function Resources() {
   const { value, error } = useRead("meshstore.mesh.v1.Mesh/ListStatuses", {}, POLL_MS);
   const [namespace, kind, text, only] = ["namespace", "kind", "name", "only"].map((name) => parameters.value.get(name));
   const all = value?.statuses ?? [];
-  const inNamespace = useMemo(() => all.filter((one) => !namespace || one.resource.namespace === namespace), [value, namespace]);
+  const inNamespace = useMemo(
+    () => all.filter((one) => !namespace || one.resource.namespace === namespace),
+    [value, namespace],
+  );
   const matching = useMemo(
-    () => inNamespace.filter(({ resource }) => (!kind || resource.kind === kind) && resource.name.includes(text?.trim() ?? "")),
+    () =>
+      inNamespace.filter(
+        ({ resource }) => (!kind || resource.kind === kind) && resource.name.includes(text?.trim() ?? ""),
+      ),
     [inNamespace, kind, text],
   );
   const withProblems = useMemo(() => matching.filter((one) => verdictOf(one) !== "healthy"), [matching]);

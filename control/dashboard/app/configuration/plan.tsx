@@ -28,7 +28,13 @@ const columns: Column<AffectedCall>[] = [
       </div>
     ),
   },
-  { title: "Count", cell: (one) => one.count.toLocaleString("en"), order: (one) => one.count, isNumber: true, isMinor: true },
+  {
+    title: "Count",
+    cell: (one) => one.count.toLocaleString("en"),
+    order: (one) => one.count,
+    isNumber: true,
+    isMinor: true,
+  },
 ];
 
 const count = ({ calls }: PlanResponse, ...effects: AffectedCall["effect"][]) =>
@@ -69,7 +75,8 @@ function Verdict({ plan }: { plan: PlanResponse }) {
   return (
     <p class={`note ${broken(plan) > 0 ? "failing" : isCertain ? "healthy" : "degraded"}`} role="status">
       <b>{headline}</b>{" "}
-      {plan.replayed > 0 && `Of ${plural(plan.replayed, "distinct call")} in the last hour, ${rerouted} would be rerouted`}
+      {plan.replayed > 0 &&
+        `Of ${plural(plan.replayed, "distinct call")} in the last hour, ${rerouted} would be rerouted`}
       {plan.replayed > 0 && (unknown > 0 ? `, and ${unknown} could not be evaluated.` : ".")}
       {plan.gaps.map((gap) => (
         <span class="why">Incomplete: {gap}.</span>

@@ -58,7 +58,12 @@ function Described({ id, action }: { id: ResourceId; action: string | null }) {
         </p>
       </header>
       {action === "edit" ? (
-        <Edit {...common} draftKey={`${id.group} ${titleOf(id)}`} original={yaml} stored={isDeleted ? undefined : status.resource} />
+        <Edit
+          {...common}
+          draftKey={`${id.group} ${titleOf(id)}`}
+          original={yaml}
+          stored={isDeleted ? undefined : status.resource}
+        />
       ) : action === "delete" ? (
         <Delete {...common} yaml={yaml} />
       ) : (
@@ -130,7 +135,13 @@ function Related({ title, resources, hasMore }: { title: string; resources: Reso
       <h2>
         {title} {hasMore && <small class="soft">the first {resources.length}</small>}
       </h2>
-      <Table label={title} columns={relatedColumns} rows={resources} rowKey={(one) => resourceLink(one)} empty="None by name." />
+      <Table
+        label={title}
+        columns={relatedColumns}
+        rows={resources}
+        rowKey={(one) => resourceLink(one)}
+        empty="None by name."
+      />
     </section>
   );
 }

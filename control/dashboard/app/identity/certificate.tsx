@@ -29,7 +29,8 @@ export function CertificatePage({ serial }: { serial: string }) {
       <div class="page">
         <h1>The CA log has no such certificate</h1>
         <p>
-          The record of a certificate is deleted soon after it expires. <a href={link("#/identity")}>All certificates</a>
+          The record of a certificate is deleted soon after it expires.{" "}
+          <a href={link("#/identity")}>All certificates</a>
         </p>
       </div>
     );
@@ -110,7 +111,7 @@ function Proof({ serial }: { serial: string }) {
 /** The certificates that one has renewed, newest first, as far as the CA log still has them. */
 async function earlier(newest: IssuedCertificate): Promise<IssuedCertificate[]> {
   const found = [];
-  for (let serial = newest.attestation?.certificate; serial && found.length < LINEAGE_MAX; ) {
+  for (let serial = newest.attestation?.certificate; serial && found.length < LINEAGE_MAX;) {
     const [one] = (await read(LIST_ISSUED, { serial })).certificates;
     if (one) found.push(one);
     serial = one?.attestation?.certificate;

@@ -75,9 +75,15 @@ function Rotation({ cas }: { cas: TrustedCa[] }) {
           </li>
         ))}
       </ol>
-      {waitsForTotal > 0 && <p class="wrapped">{`${what}: ${waitsFor.join(", ")}${waitsForTotal > waitsFor.length ? ", …" : "."}`}</p>}
-      {bundleRefreshUntil > now() && <p>Clients of the SPIFFE bundle endpoint have until {dateAndTime(bundleRefreshUntil)}.</p>}
-      {locksOut.length > 0 && <p class="warn wrapped">Removing the old CA now would lock out: {locksOut.join(", ")}.</p>}
+      {waitsForTotal > 0 && (
+        <p class="wrapped">{`${what}: ${waitsFor.join(", ")}${waitsForTotal > waitsFor.length ? ", …" : "."}`}</p>
+      )}
+      {bundleRefreshUntil > now() && (
+        <p>Clients of the SPIFFE bundle endpoint have until {dateAndTime(bundleRefreshUntil)}.</p>
+      )}
+      {locksOut.length > 0 && (
+        <p class="warn wrapped">Removing the old CA now would lock out: {locksOut.join(", ")}.</p>
+      )}
     </div>
   );
 }

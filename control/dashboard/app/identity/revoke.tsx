@@ -25,7 +25,10 @@ export function Revoke({ certificate: { serial, spiffeId } }: { certificate: Iss
   };
   const confirm = (event: SubmitEvent) => {
     event.preventDefault();
-    void revoking.call({ ...target, reason: String(new FormData(event.currentTarget as HTMLFormElement).get("reason")) });
+    void revoking.call({
+      ...target,
+      reason: String(new FormData(event.currentTarget as HTMLFormElement).get("reason")),
+    });
   };
   const failure = planning.failure ?? revoking.failure;
   return (

@@ -14,7 +14,8 @@ export function KeyDetails({ encoded }: { encoded: string }) {
   const section = useRef<HTMLElement>(null);
   // On a narrow screen, the details are below the tree.
   useEffect(() => section.current?.scrollIntoView({ block: "nearest" }), [value === undefined]);
-  if (error?.status === 404) return <p class="note">This key does not exist. It was deleted, or its lease has expired.</p>;
+  if (error?.status === 404)
+    return <p class="note">This key does not exist. It was deleted, or its lease has expired.</p>;
   if (!value) return <p class={error ? "note failing" : "waiting"}>{error?.message ?? "Loading …"}</p>;
   const { versions, createRevision, lease, leaseTtlSeconds, isConfidential } = value;
   const [newest, ...earlier] = versions;
@@ -60,7 +61,9 @@ function Value({ version: { value, valueBytes } }: { version: KeyVersion }) {
   const bytes = fromBase64(value);
   const wasCut = bytes.length < valueBytes;
   const { text, isBinary } = valueText(bytes, wasCut);
-  const notes = [isBinary && "The value is binary.", wasCut && `These are its first ${size(bytes.length)}.`].filter(Boolean);
+  const notes = [isBinary && "The value is binary.", wasCut && `These are its first ${size(bytes.length)}.`].filter(
+    Boolean,
+  );
   return (
     <>
       <CodeBlock text={text} />

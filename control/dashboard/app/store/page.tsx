@@ -31,7 +31,11 @@ export function StorePage() {
         <section aria-label="Keys" class="note tree">
           <Level key={prefix} prefix={toBase64(new TextEncoder().encode(prefix))} isRoot />
         </section>
-        {selected ? <KeyDetails key={selected} encoded={selected} /> : <p class="empty">Choose a key to see its value.</p>}
+        {selected ? (
+          <KeyDetails key={selected} encoded={selected} />
+        ) : (
+          <p class="empty">Choose a key to see its value.</p>
+        )}
       </div>
       <Grants />
     </div>

@@ -24,7 +24,12 @@ export function Level({ prefix, isRoot }: { prefix: string; isRoot?: boolean }) 
       })}
       {(starts.length > 0 || nextStart) && (
         <li class="links">
-          <button type="button" class="action" disabled={starts.length === 0} onClick={() => setStarts(starts.slice(0, -1))}>
+          <button
+            type="button"
+            class="action"
+            disabled={starts.length === 0}
+            onClick={() => setStarts(starts.slice(0, -1))}
+          >
             Previous
           </button>
           <span class="soft">page {starts.length + 1}</span>
