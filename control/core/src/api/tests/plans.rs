@@ -54,7 +54,7 @@ async fn what_kubernetes_owns_can_be_planned_but_not_applied() {
     let mut synced = compiler::testing::read(&service(80)).remove(0).resource;
     synced.annotations.insert(UID_ANNOTATION.to_owned(), "u".to_owned());
     let syncer = Author::Controller(KUBERNETES_CONTROLLER.to_owned());
-    fixture.api.config_store.commit(vec![Change::put(synced)], syncer, Mode::PerObject).await.unwrap();
+    fixture.api.config_store.commit(vec![Change::put(synced)], syncer, Mode::PerObject { fence: Vec::new() }).await.unwrap();
     let yaml = fixture.describe("service", "web").await.unwrap().yaml;
     assert!(!yaml.contains(UID_ANNOTATION) && !yaml.contains("resourceVersion"), "{yaml}");
 
