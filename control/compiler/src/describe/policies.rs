@@ -107,6 +107,8 @@ fn of_filter(Filter { source, traffic: _, kind, closed }: &Filter) -> Option<Ste
                 AccessAction::Allow => ("Authorization", "allows".to_owned()),
             };
             let matched = match &policy.rules[..] {
+                // The `ALLOW` policies of a listener act as one, so this one does not deny what a later one allows.
+                [] if policy.action == AccessAction::Allow => "only what other policies allow",
                 [] => "nothing",
                 rules if rules.iter().any(|rule| rule.caller.is_always() && rule.request.is_always()) => "everything",
                 _ => "what its rules match",
