@@ -147,6 +147,9 @@ function Page({ route }: { route: Route }) {
   }
 }
 
+/** These pages show the current state, so a time range would mislead on them. */
+const ALWAYS_CURRENT: Route["page"][] = ["configuration", "resource", "identity", "certificate", "store"];
+
 function Header() {
   const page = route.value.page;
   const user = session.value?.user ?? "";
@@ -177,7 +180,7 @@ function Header() {
         {tab("#/store", "Store", page === "store")}
         {tab("#/mesh", "Mesh", page === "mesh")}
       </nav>
-      <RangePicker />
+      {!ALWAYS_CURRENT.includes(page) && <RangePicker />}
       <Search />
       <ThemeSwitch />
       <button type="button" class="quiet" onClick={signOut} title={`Sign out ${user}`} aria-label="Sign out">

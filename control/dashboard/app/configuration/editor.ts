@@ -28,8 +28,9 @@ const theme = EditorView.theme({
   ".cm-content": { caretColor: "var(--ink)", padding: "8px 0" },
   ".cm-gutters": { background: "var(--background)", color: "var(--ink-soft)", borderColor: "var(--line)" },
   ".cm-activeLine": { background: "var(--box)" },
-  ".cm-lintRange-error": { backgroundColor: "var(--bad-background)" },
-  ".cm-lintRange-warning": { backgroundColor: "var(--warn-background)" },
+  // CodeMirror's own underline is an image in a data URL, which the Content Security Policy forbids.
+  ".cm-lintRange-error": { background: "var(--bad-background)", textDecoration: "underline wavy var(--bad)" },
+  ".cm-lintRange-warning": { background: "var(--warn-background)", textDecoration: "underline wavy var(--warn)" },
   ".cm-tooltip": { background: "var(--surface)", borderColor: "var(--edge)", maxWidth: "min(600px, 90vw)" },
 });
 

@@ -40,7 +40,7 @@ export function Certificates({ label, certificates, empty }: Properties) {
     },
     { title: "Used by", cell: (one) => <span class="wrapped">{usersOf(one, proxies).join(" or ")}</span> },
     { title: "Attestation", cell: attestationOf, isMinor: true },
-    { title: "Issued", cell: (one) => moment(one.notBefore), isMinor: true },
+    { title: "Valid from", cell: (one) => moment(one.notBefore), isMinor: true },
     { title: "Validity", cell: (one) => <Validity certificate={one} /> },
     { title: "Entry", cell: (one) => one.leafIndex, isNumber: true, isMinor: true },
   ];
