@@ -85,6 +85,7 @@ async function editorText(page) {
 async function edit(page, change) {
   const text = change(await editorText(page));
   await page.getByRole("textbox", { name: "YAML" }).press("ControlOrMeta+a");
+  await page.keyboard.press("Backspace");
   await page.keyboard.insertText(text);
 }
 
@@ -287,7 +288,8 @@ async function listsALargeMesh(page) {
 {apiVersion: networking.istio.io/v1, kind: VirtualService, ${metadata},
  spec: {hosts: [app-${number}], http: [{route: [{destination: {host: ${host}}}]}]}}`;
   });
-  meshstore("mesh apply -f -", resources.join("\n---\n"));
+  // In parts, because a debug build on a busy machine needs longer for all of them than the command waits.
+  while (resources.length > 0) meshstore("mesh apply -f -", resources.splice(0, 250).join("\n---\n"));
   await link(page, "Configuration").click();
   await page.getByText(/5,0\d\d resources/).waitFor();
   match(await page.getByRole("row").nth(1).textContent(), /RefNotFound/);
