@@ -1,4 +1,4 @@
-//! The JSON form of some fields of the messages that commands print. `tests/generated/` lists those messages and fields.
+//! The JSON form of some fields of the messages that commands print. `tests/generated/` lists those fields.
 
 use prost_types::Timestamp;
 use serde::{Serialize, Serializer};

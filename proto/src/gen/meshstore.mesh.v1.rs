@@ -3135,6 +3135,7 @@ pub struct Problem {
     /// Details; may be empty.
     #[prost(string, tag = "5")]
     pub description: ::prost::alloc::string::String,
+    /// What an operator should do first.
     #[prost(string, tag = "6")]
     pub next_step: ::prost::alloc::string::String,
     /// When it began, in seconds of Unix time.
