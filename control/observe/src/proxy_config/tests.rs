@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Each secret begins with `MARKER`. The clients of an API share their xDS secret with the digests of their keys.
+/// Each secret begins with `MARKER`. xDS has the bytes of an API key's digest, and those spell `MARKERapi`.
 const MESH: &str = r#"
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{name: http, port: 80}]}}
 ---
@@ -40,7 +40,10 @@ const MESH: &str = r#"
 ---
 {apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: api}, spec: {hosts: [api.test]}}
 ---
-{apiVersion: meshstore.io/v1, kind: ApiClient, metadata: {name: ann}, spec: {products: [api], jwt: [{issuer: a, value: MARKERapi}]}}
+{apiVersion: meshstore.io/v1, kind: ApiClient, metadata: {name: ann}, spec: {products: [api]}}
+---
+{apiVersion: meshstore.io/v1, kind: ApiKey, metadata: {name: ann}, spec: {client: ann,
+  sha256: '4d41524b45526170696161616161616161616161616161616161616161616161'}}
 ---
 {apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: jwt}, spec: {jwtRules: [
   {issuer: a, jwks: '{"keys": [{"kty": "oct", "alg": "HS256", "k": "MARKERjwksAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}]}'},
@@ -101,10 +104,9 @@ fn no_entry_and_no_reason_has_a_secret() {
         planted += &quoted;
     }
     // Without this, the test would pass if the compiler sent no secret. Servers alone use the other markers.
-    for place in ["match", "query", "body", "redirect", "header", "pw", "client", "cookie", "api", "jwks", "tag", "lua"]
-    {
-        assert!(planted.contains(&format!("MARKER{place}")), "{place}");
-    }
+    let places = "match query body redirect header pw client cookie api jwks tag lua".split(' ');
+    let missing: Vec<_> = places.filter(|place| !planted.contains(&format!("MARKER{place}"))).collect();
+    assert_eq!(missing, [""; 0]);
 }
 
 #[test]
