@@ -1,8 +1,8 @@
-//! The list of the xDS fields that an administrator may see. Each resource becomes some entries, which are JSON objects.
+//! The list of the xDS fields that an administrator may see. Each resource becomes some entries in JSON.
 //!
 //! - A field is shown only if a function here names it.
-//! - Those fields are names, addresses, paths, numbers and the public parts of certificates. Never add a header's value,
-//!   a URL, a body, or the configuration of a filter: any of them may hold a credential.
+//! - Those fields are names, addresses, paths, numbers and the public parts of certificates. Never add a header's
+//!   value, a URL, a body, or the configuration of a filter: any of them may hold a credential.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +103,8 @@ fn filter_chains(listener: Listener) -> Vec<Value> {
 
 fn table_routes(table: &RouteConfiguration) -> Vec<Value> {
     let routes = table.virtual_hosts.iter().flat_map(|host| host_routes(&table.name, host));
-    or_else(routes, || json!({"name": table.name}))
+    // A table with VHDS is not empty: its virtual hosts are resources of their own.
+    if table.vhds.is_some() { routes.collect() } else { or_else(routes, || json!({"name": table.name})) }
 }
 
 fn host_routes(table: &str, host: &VirtualHost) -> Vec<Value> {
