@@ -3,8 +3,8 @@
 //! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
 //! - A command parses flags, calls crates and prints results. The crate `server` does the wiring for `server` and
 //!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and CA log proofs.
-//! - Results go to standard output. Errors go to standard error, with a hint where one helps. A usage error exits with status 128,
-//!   except where etcdctl has another status for its own commands.
+//! - Results go to standard output. Errors go to standard error, with a hint where one helps. A usage error exits with
+//!   status 128, except where etcdctl has another status for its own commands.
 
 #![cfg_attr(
     not(target_os = "linux"),

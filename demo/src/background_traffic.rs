@@ -63,8 +63,8 @@ async fn call_api(client: &Client, gateway: SocketAddr, keys: &[HeaderValue]) {
     }
 }
 
-/// Writes keys as productpage: by etcd's JSON gateway, through the outbound port of that app's sidecar. The sidecar adds
-/// the identity that `store.yaml` grants the prefix to.
+/// Writes keys as productpage: by etcd's JSON gateway, through the outbound port of that app's sidecar. The sidecar
+/// adds the identity that `store.yaml` grants the prefix to.
 async fn use_store(client: &Client, sidecar: SocketAddr) {
     let post = async |path, body| {
         let call = Call {

@@ -27,8 +27,8 @@ pub(crate) enum SecretType {
 
 /// Creates or replaces a Secret with a certificate and its private key
 ///
-/// It fails if the key does not belong to the certificate, or the certificate has expired. To renew the certificate, run
-/// the command again. It never prints the key.
+/// It fails if the key does not belong to the certificate, or the certificate has expired. To renew the certificate,
+/// run the command again. It never prints the key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore mesh create secret tls shop-tls --cert shop.crt --key shop.key -n edge")]
 pub(crate) struct TlsArgs {

@@ -76,6 +76,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/", "lrvea"),
     ("/dashboard", "lrvea"),
     ("/dashboard/", "lrvea"),
+    ("/dashboard/book/", "lrvea"),
     ("/dashboard/{*path}", "lrvea"),
     // `dashboard_api.rs` checks which sessions may call which method. These sessions have no CSRF token.
     ("/v1/api/{service}/{method}", "vea"),
