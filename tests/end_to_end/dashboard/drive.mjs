@@ -16,7 +16,8 @@ const CHANGE_MAX = { timeout: 5_000 };
 
 const browser = await launch();
 try {
-  const page = await browser.newPage({ viewport: { width: 1400, height: 900 } });
+  // In a narrower window, the graph of the demo has no room for the labels of its edges.
+  const page = await browser.newPage({ viewport: { width: 1800, height: 900 } });
   const problems = watch(page);
   await page.goto(values.dashboard);
   await showsEdges(page);
