@@ -37,7 +37,7 @@ const API: &str = "/api/v1/products";
 
 /// The product API needs a JWT. The page stays open to all.
 pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<StepResult> {
-    let key = EncodingKey::from_ec_der(&KeyPair::generate()?.serialize_der());
+    let key = EncodingKey::from_ec_der(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der());
     let keys = json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?] });
     bookinfo.apply_text("token.yaml", require_jwt(&keys.to_string())).await?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs();

@@ -32,7 +32,7 @@ pub(super) async fn serve(address: SocketAddr, hanging: watch::Sender<usize>) {
         "jwks_uri": format!("{issuer}/jwks"),
         "userinfo_endpoint": format!("{issuer}/userinfo"),
     });
-    let key = EncodingKey::from_ec_der(&KeyPair::generate().unwrap().serialize_der());
+    let key = EncodingKey::from_ec_der(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der());
     // These 252 KB take about 9 MB as a JSON tree.
     let padding = vec![json!({"": 0}); 36_000];
     let jwks =
