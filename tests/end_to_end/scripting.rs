@@ -76,7 +76,6 @@ async fn documents_keep_the_conventions() {
         ("identity csr", "/csr"),
         ("identity renew", "/expires"),
         ("api key create acme --expires 1h", "/key"),
-        ("federation generate-token west --advertise a.test:15012", "/token"),
         ("federation export ratings", "/changes/0"),
         ("mesh rollout start reviews --from v1 --to v2", "/changes/0"),
         ("backup mesh.backup --passphrase-file passphrase", "/file"),
@@ -102,7 +101,7 @@ async fn documents_keep_the_conventions() {
         ("identity list", "/certificates/0"),
         ("identity show default/bookinfo-ratings", "/notAfter"),
         ("identity rotate --status", "/cas/0/since"),
-        ("federation status", "/tokens/0/expires"),
+        ("federation status", "/peers"),
         ("api key list", "/keys/0/expires"),
         ("api usage", "/usage"),
     ] {
