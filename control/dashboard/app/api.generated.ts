@@ -283,9 +283,13 @@ export type ServiceSummary = { namespace: string, name: string, health: Health, 
  */
 export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, isGateway: boolean,
 /**
- * Requests that match no route of a resource are in none of them.
+ * The configuration of a gateway, while one of its proxies is connected.
  */
-routes: Array<RouteStats>, grpcMethods: Array<RouteStats>, statuses: Array<StatusCount>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
+gateway: GatewayDescription | null,
+/**
+ * Requests that match no route of a resource are in none of them. With `gateway`, only its routes are listed.
+ */
+routes: Array<RouteStats>, grpcMethods: Array<RouteStats>, statuses: Array<StatusCount>, splits: Array<Split>, resources: Array<ResourceDescription>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
 
 export type Port = { name: string, number: number, protocol: string, };
 
@@ -340,17 +344,155 @@ match: string, destinations: Array<SplitDestination>, };
 export type SplitDestination = { name: string, configuredPercent: number, observedPercent: number | null, };
 
 /**
- * A resource that changes what happens to requests of this service.
+ * What the link to a resource's page needs.
  */
-export type AppliedResource = { kind: string, namespace: string, name: string,
+export type LinkedResource = {
 /**
- * What it does here, in a sentence.
+ * The API group. It is empty for the core kinds of Kubernetes.
+ */
+group: string,
+/**
+ * The kind, for example `AuthorizationPolicy`.
+ */
+kind: string,
+/**
+ * Its namespace.
+ */
+namespace: string,
+/**
+ * Its name.
+ */
+name: string, };
+
+/**
+ * A resource, with what it does to the requests of a service or a gateway.
+ */
+export type ResourceDescription = {
+/**
+ * The resource.
+ */
+resource: LinkedResource,
+/**
+ * What it does, in a sentence.
+ */
+effect: string, };
+
+/**
+ * The configuration of a gateway. Each list has at most 100 entries.
+ */
+export type GatewayDescription = {
+/**
+ * The ports that it opens.
+ */
+listeners: Array<ListenerDescription>,
+/**
+ * The resources that it does not serve as they ask, for example because their certificate is missing.
+ */
+faults: Array<ResourceDescription>,
+/**
+ * The certificates that it presents. Those that expire first come first.
+ */
+certificates: Array<CertificateDescription>,
+/**
+ * By listener and host. A request gets the first route of its host that matches.
+ */
+routes: Array<RouteDescription>,
+/**
+ * Whether more routes match the filter than are listed.
+ */
+hasMoreRoutes: boolean, };
+
+/**
+ * One port of a gateway.
+ */
+export type ListenerDescription = {
+/**
+ * `IP:PORT`
+ */
+address: string,
+/**
+ * What it accepts, for example `HTTPS` and `TLS passthrough`.
+ */
+protocols: Array<string>,
+/**
+ * The number of its hosts.
+ */
+hosts: number,
+/**
+ * The oldest resource that declares the port.
+ */
+resource: LinkedResource | null, };
+
+/**
+ * A certificate that a gateway presents.
+ */
+export type CertificateDescription = {
+/**
+ * Its first DNS names. Without a Secret, this says where the proxy gets the certificate.
+ */
+names: string,
+/**
+ * The Secret that has it.
+ */
+secret: LinkedResource | null,
+/**
+ * When the first certificate of its chain expires, in seconds of Unix time. `None` without a Secret.
+ */
+notAfter: number | null, };
+
+/**
+ * One route of one host.
+ */
+export type RouteDescription = {
+/**
+ * The address of its listener.
+ */
+listener: string,
+/**
+ * A DNS name, a wildcard or `*`.
+ */
+host: string,
+/**
+ * Which requests or connections it gets.
+ */
+matches: string,
+/**
+ * What happens to those that pass the policies.
+ */
+action: string,
+/**
+ * Whether it fails some or all of them, because a setting cannot work.
+ */
+isClosed: boolean,
+/**
+ * The resource with its rule.
+ */
+resource: LinkedResource | null,
+/**
+ * Its label in the proxies' metrics, which is the same on all hosts and ports. Empty if it has none.
+ */
+label: string,
+/**
+ * In the order in which the proxy applies them.
+ */
+policies: Array<PolicyDescription>, };
+
+/**
+ * One policy of a route.
+ */
+export type PolicyDescription = {
+/**
+ * The kind of policy, for example `Rate limit`.
+ */
+name: string,
+/**
+ * Its main setting, for example `10 per minute`. It may be empty.
  */
 effect: string,
 /**
- * The resource as YAML.
+ * The resource that sets it. `None` if the user may not see that, or if the compiler has added the policy.
  */
-yaml: string, };
+resource: LinkedResource | null, };
 
 export type Instance = { workload: string,
 /**
@@ -488,10 +630,14 @@ user: string | null,
  */
 namespaces: Array<string> | null,
 /**
- * Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the
- * response to `POST`.
+ * Whether the request may make changes: its user is at least an editor, and it has the header `x-csrf-token` of
+ * the response to `POST`.
  */
-mayWrite: boolean, };
+mayWrite: boolean,
+/**
+ * Whether it also has an administrator's rights.
+ */
+isAdministrator: boolean, };
 
 /**
  * `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
@@ -503,8 +649,7 @@ export type ConfigChanges = { changes: Array<ConfigChange>,
 more: boolean, };
 
 /**
- * One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its
- * resources.
+ * One revision of the configuration.
  */
 export type ConfigChange = { revision: number, time: number, author: string,
 /**
@@ -529,36 +674,25 @@ synced: number, lagging: number, rejecting: number,
 unsynced: Array<string>, };
 
 /**
- * How one resource has changed. Confidential values are redacted.
+ * `GET /v1/identity/proofs/SERIAL`, for administrators: the proof that the CA log has the entry of a certificate.
  */
-export type ResourceDiff = {
+export type InclusionProof = { leafIndex: number, treeSize: number,
 /**
- * Such as `VirtualService shop/reviews configured`.
+ * When the CA has signed the tree head.
  */
-change: string, fields: Array<FieldChange>, };
-
+signedAt: number,
 /**
- * A field with its old and its new value as JSON. An absent value is empty.
+ * SHA-256, hexadecimal.
  */
-export type FieldChange = { field: string, before: string, after: string, };
-
+rootHash: string,
 /**
- * `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number,
- * "message"?: string }`.
+ * The hashes from the entry up to the root.
  */
-export type RollbackResult = {
+auditPath: Array<string>,
 /**
- * The new revision; 0 if nothing was stored.
+ * Why the proof is invalid; null if the member has verified it.
  */
-revision: number,
-/**
- * The `unchangedSince` that confirms a dry run.
- */
-readRevision: number, diffs: Array<ResourceDiff>,
-/**
- * If there are any, nothing was stored.
- */
-errors: Array<string>, warnings: Array<string>, };
+error: string | null, };
 
 /**
  * `GET /v1/mesh/rollouts` returns a list of them.
@@ -643,6 +777,14 @@ exports: Array<string>,
  * The entries of its CA log at the last check.
  */
 caLogSize: number,
+/**
+ * The root hash of those entries, hexadecimal; empty before the first check.
+ */
+caLogRootHash: string,
+/**
+ * The SHA-256 fingerprints of its trusted root certificates, hexadecimal.
+ */
+rootFingerprints: Array<string>,
 /**
  * Its problems, as messages.
  */
