@@ -319,7 +319,7 @@ impl<'a> View<'a> {
         });
         let describe = |(position, parts): (usize, &[&HttpRoute])| {
             let route = parts[0];
-            let matches = parts.iter().flat_map(|part| &part.matches).map(routes::http_match);
+            let matches = parts.iter().copied().flat_map(routes::http_matches);
             RouteDescription {
                 listener: String::new(),
                 host: host.clone(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use model::{Backend, HttpMatch, HttpRoute, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
 use resources::{Id, Kind, StoredResource};
-use types::names::route_label;
+use types::{names::route_label, secrets::REDACTED};
 
 use super::{DestinationDescription, SplitDescription};
 use crate::{
@@ -76,7 +76,7 @@ fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
         route.backends().iter().filter_map(Backend::destination).any(|to| is_from(&to.source, id))
     });
     let http = http.map(|(position, route)| {
-        split(label(route, id), any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
+        split(label(route, id), any_of(http_matches(route), "requests", position), route.backends())
     });
     let tcp = routes.tcp.iter().enumerate().map(|(position, route)| {
         split(String::new(), any_of(route.matches.iter().map(tcp_match), "connections", position), &route.backends[..])
@@ -123,7 +123,21 @@ pub(super) fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, pos
     if position == 0 { format!("all {what}") } else { format!("all other {what}") }
 }
 
-pub(super) fn http_match(matched: &HttpMatch) -> Vec<String> {
+/// The conditions of each match of a route.
+///
+/// Only a kind that has its matches as fields shows the values of headers and parameters. An Ingress or its class gets
+/// such matches from snippets, which may compare a header with a credential, and which `mesh get` then redacts.
+pub(super) fn http_matches(route: &HttpRoute) -> impl Iterator<Item = Vec<String>> {
+    let kind = route.source.resource.as_ref().map(|resource| resource.kind);
+    let shows_values = matches!(kind, Some("VirtualService" | "HTTPRoute" | "GRPCRoute"));
+    route.matches.iter().map(move |matched| http_match(matched, shows_values))
+}
+
+fn http_match(matched: &HttpMatch, shows_values: bool) -> Vec<String> {
+    let hidden = StringMatch::Regex(REDACTED.to_owned());
+    let sensitive = |name: String, value: &StringMatch, is_inverted| {
+        condition(&name, if shows_values || *value == StringMatch::Present { value } else { &hidden }, is_inverted)
+    };
     let mut conditions = match &matched.path {
         PathMatch::Any | PathMatch::Connect => Vec::new(),
         PathMatch::Exact(path) => vec![format!("path is {path}")],
@@ -134,12 +148,12 @@ pub(super) fn http_match(matched: &HttpMatch) -> Vec<String> {
         conditions.extend(value.as_ref().map(|value| condition(name, value, false)));
     }
     for header in &matched.headers {
-        conditions.push(condition(&format!("header {}", header.name), &header.value, header.is_inverted));
+        conditions.push(sensitive(format!("header {}", header.name), &header.value, header.is_inverted));
     }
     for claim in &matched.claims {
         conditions.push(condition(&format!("claim {}", claim.path.join(".")), &claim.value, claim.is_inverted));
     }
-    conditions.extend(matched.query.iter().map(|(name, value)| condition(&format!("parameter {name}"), value, false)));
+    conditions.extend(matched.query.iter().map(|(name, value)| sensitive(format!("parameter {name}"), value, false)));
     [conditions, scope(&matched.scope)].concat()
 }
 

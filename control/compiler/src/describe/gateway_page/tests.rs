@@ -147,3 +147,21 @@ fn a_filter_finds_the_routes_beyond_the_bound_and_follows_changes() {
     *newest.lock() = Arc::new(CompiledMesh::new(changed, &trust_domain(), Some(&first)));
     assert_eq!(steps(&describe("h99.").routes[0]), ["CORS: "]);
 }
+
+#[test]
+fn no_value_of_a_snippets_condition_is_shown() {
+    let ingress = r#"---
+{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: meshstore}, spec: {controller: meshstore.io/ingress-nginx,
+ parameters: {kind: ConfigMap, name: nginx, namespace: default, scope: Namespace}}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: nginx}, data: {allow-snippet-annotations: "true", annotations-risk-level: Critical}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: web, annotations: {
+   nginx.ingress.kubernetes.io/configuration-snippet: 'if ($http_authorization != "Bearer hunter2") { return 403; }'}},
+ spec: {ingressClassName: meshstore,
+ rules: [{host: shop.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}}
+"#;
+    let gateway = described(&[SERVICE, ingress].concat()).gateway(&proxy(), &|_| true, "").unwrap();
+    let shown = serde_json::to_string(&gateway).unwrap();
+    assert!(shown.contains("header authorization") && !shown.contains("hunter2"), "{shown}");
+}
