@@ -5,7 +5,7 @@
 //!   `Accepted` and `ResolvedRefs`, a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
 //!   For exports, see [`super::export_conditions`].
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use resources::{
     Diagnostic, FieldError, Id, Kind, ParsedResource, ROOT_NAMESPACE, Record, Resource, Spec, StoredResource,
@@ -18,7 +18,10 @@ use resources::{
 };
 use serde_json::{Value, json};
 
-use super::references::{CheckTarget, References, policies::check_targets};
+use super::{
+    mtls_conflicts,
+    references::{CheckTarget, References, policies::check_targets},
+};
 use crate::{
     compile::CompiledMesh,
     confine::closures,
@@ -37,12 +40,19 @@ pub struct Conditions<'a> {
     translator: Translator<'a>,
     /// The results of the checks that cover all resources of a kind, with what they have read.
     of_kinds: Memo<Kind, References>,
+    /// The warnings of all those checks. The check of one kind may warn about a resource of another.
+    kind_warnings: OnceLock<Vec<FieldError>>,
 }
 
 impl<'a> Conditions<'a> {
     /// Prepares to compute statuses in `compiled`. Each status is computed only when it is requested.
     pub fn new(compiled: &'a CompiledMesh) -> Self {
-        Self { compiled, translator: Translator::new(compiled), of_kinds: Memo::default() }
+        Self {
+            compiled,
+            translator: Translator::new(compiled),
+            of_kinds: Memo::default(),
+            kind_warnings: OnceLock::new(),
+        }
     }
 
     /// The `status` of a record, without its owner.
@@ -110,10 +120,16 @@ impl<'a> Conditions<'a> {
         let id = &resource.id;
         let parsed = ParsedResource::from(resource.clone());
         let [_, own] = parsed.validate();
-        let target = CheckTarget::Resource(id.clone());
-        let found = References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
-        let others = found.warnings.into_iter().chain(self.closures_of(id)).filter(|warning| warning.id == *id);
-        let others = others.map(|warning| parsed.origin.locate(warning));
+        let warnings = |targets: Vec<CheckTarget>| {
+            References::default().check(&self.translator, self.compiled.trust_domain(), &targets).warnings
+        };
+        let of_kinds =
+            self.kind_warnings.get_or_init(|| warnings(Kind::ALL.iter().copied().map(CheckTarget::Kind).collect()));
+        let mut found = warnings(vec![CheckTarget::Resource(id.clone())]);
+        found.extend(self.closures_of(id));
+        found.extend(self.compiled.snapshot.get(id).and_then(|stored| mtls_conflicts::conflict(stored, self.compiled)));
+        let others = found.iter().chain(of_kinds).filter(|warning| warning.id == *id);
+        let others = others.map(|warning| parsed.origin.locate(warning.clone()));
         let all: BTreeSet<_> = super::warnings_in(self.compiled, &parsed, own).into_iter().chain(others).collect();
         all.into_iter().collect()
     }

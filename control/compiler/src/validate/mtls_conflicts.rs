@@ -34,7 +34,7 @@ pub(super) fn warnings(changed: &[ParsedResource], before: &Mesh, after: &Mesh) 
 }
 
 /// The first conflict of a rule.
-fn conflict(stored: &StoredResource, mesh: &Mesh) -> Option<FieldError> {
+pub(super) fn conflict(stored: &StoredResource, mesh: &Mesh) -> Option<FieldError> {
     let rule = stored.own().spec::<DestinationRule>()?;
     if !rule.host.starts_with('*') {
         return conflict_at(stored, rule, mesh.resolve(&rule.host, stored.id())?, mesh);

@@ -72,3 +72,28 @@ async fn the_list_has_the_warnings_that_still_hold_and_quotes_no_confidential_re
     assert_eq!(secret.warnings[0].field, open.warnings[0].field);
     assert!(secret.warnings.iter().all(|warning| warning.message.contains("withheld")), "{secret:?}");
 }
+
+#[tokio::test]
+async fn the_list_has_the_warnings_about_several_resources() {
+    let fixture = Fixture::new();
+    let resources = "
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: web},
+ spec: {address: 10.0.0.1, labels: {app: web, security.istio.io/tlsMode: istio}}}
+---
+{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: strict}, spec: {mtls: {mode: STRICT}}}
+---
+{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, spec: {host: web, trafficPolicy: {tls: {mode: DISABLE}}}}
+---
+{apiVersion: telemetry.istio.io/v1, kind: Telemetry, metadata: {name: first}, spec: {}}
+---
+{apiVersion: telemetry.istio.io/v1, kind: Telemetry, metadata: {name: second}, spec: {}}";
+    let applied = fixture.apply(resources, false).await;
+    let listed = fixture.api.list_statuses(by(ADMIN, ResourceName::default())).await.unwrap().into_inner();
+    let standing: Vec<_> = listed.statuses.iter().flat_map(|status| &status.warnings).collect();
+    for expected in ["requires mTLS", "no effect"] {
+        let warning = applied.warnings.iter().find(|warning| warning.message.contains(expected)).expect(expected);
+        assert!(standing.iter().any(|one| one.message == warning.message), "{expected}: {standing:?}");
+    }
+}
