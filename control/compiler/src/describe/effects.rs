@@ -187,7 +187,8 @@ impl<'a> DescribedService<'a> {
         let applies = self.applies(stored, limit.targets()) && (names.is_empty() || names.iter().any(selects));
         let unit = limit.unit.name().to_lowercase();
         let scope = if limit.enforcement().is_global { "all proxies together" } else { "each proxy" };
-        applies.then(|| format!("Limits {unit} to {}, for {scope}.", limit.rate().summary()))
+        let verb = if limit.enforcement().is_dry_run { "Dry run, not enforced: limits" } else { "Limits" };
+        applies.then(|| format!("{verb} {unit} to {}, for {scope}.", limit.rate().summary()))
     }
 
     fn route_settings(&self, stored: &StoredResource, spec: &RouteSettings) -> Option<String> {
