@@ -111,6 +111,8 @@ impl DashboardState {
         if !signed_in.may_write && control::authorize(path, &peer(&viewer)).is_err() {
             return Err(Status::permission_denied("this session has only a viewer's rights: sign in in a browser"));
         }
+        // Some methods that viewers may call tell an administrator more, such as the audit events of the history.
+        let user = if !signed_in.may_write && user.is_administrator() { &viewer } else { user };
         let service = self.api.get().ok_or_else(|| Status::unavailable("the control plane port is not open yet"))?;
         let mut request = tonic::Request::new(Ok(message));
         request.extensions_mut().insert(peer(user));
