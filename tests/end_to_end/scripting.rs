@@ -173,4 +173,9 @@ async fn a_tls_secret_is_created_from_files_and_renewed() {
         renewed["changes"],
         json!([{"action": "configured", "kind": "Secret", "namespace": "edge", "name": "shop"}])
     );
+
+    let other =
+        "{apiVersion: v1, kind: Secret, metadata: {name: shop, namespace: edge}, stringData: {client-secret: a}}";
+    mesh.apply_text("other.yaml", other).await;
+    assert_eq!(create("--cert new.crt --key new.key").await, (Some(1), String::new()), "it would lose a value");
 }

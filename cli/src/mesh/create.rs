@@ -2,10 +2,16 @@
 
 use std::path::PathBuf;
 
-use client::mesh::{ApplyRequest, Source};
+use client::{
+    Client, ClientError,
+    mesh::{ApplyRequest, ResourceName, Source},
+};
 use resources::{Id, Kind, Resource, Spec, kinds::secret::Secret};
+use serde_json::Value;
+use tonic::Code;
+use types::printable;
 
-use super::{AdminFlags, dry_run, outcome::ChangeResult, wait::WaitFlags};
+use super::{AdminFlags, dry_run, failed, outcome::ChangeResult, wait::WaitFlags};
 use crate::{
     credentials::read_certificates,
     document::Output,
@@ -25,10 +31,10 @@ pub(crate) enum SecretType {
     Tls(TlsArgs),
 }
 
-/// Creates or replaces a Secret with a certificate and its private key
+/// Creates or renews a Secret with a certificate and its private key
 ///
 /// It fails if the key does not belong to the certificate, or the certificate has expired. To renew the certificate,
-/// run the command again. It never prints the key.
+/// run the command again. That fails if the Secret has other contents, such as ca.crt. It never prints the key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore mesh create secret tls shop-tls --cert shop.crt --key shop.key -n edge")]
 pub(crate) struct TlsArgs {
@@ -64,9 +70,30 @@ impl Create {
         tls::web::check_certificate(chain.as_bytes(), &key).map_err(|error| Failure::new(Exit::InvalidInput, error))?;
         let secret = Secret::tls(chain, String::from_utf8_lossy(&key).into_owned());
         let resource = Resource::new(Id::new(Kind::Secret, &namespace, &name), Spec::Secret(secret));
-        let sources = vec![Source { name: String::new(), text: resource.to_json() }];
         let client = admin.client().await?;
+        let mut document = serde_json::from_str::<Value>(&resource.to_json()).map_err(Failure::error)?;
+        let name = ResourceName { kind: "secret".to_owned(), namespace, name };
+        document["metadata"]["resourceVersion"] = replaceable_version(&client, name).await?;
+        let sources = vec![Source { name: String::new(), text: document.to_string() }];
         let response = client.mesh_apply(ApplyRequest { sources, dry_run, ..ApplyRequest::default() }).await;
         ChangeResult::of_apply(response, dry_run)?.await_and_print(&client, &wait, output).await
     }
+}
+
+/// The `resourceVersion` of the stored Secret, or 0 if there is none. Fails if a replacement would lose a part of it.
+async fn replaceable_version(client: &Client, name: ResourceName) -> Result<Value, Failure> {
+    let stored: Value = match client.mesh_describe(name).await {
+        Ok(described) => serde_saphyr::from_str(&described.yaml).map_err(Failure::error)?,
+        Err(ClientError::Rejected { code: Code::NotFound, .. }) => return Ok("0".into()),
+        Err(error) => return Err(failed(error)),
+    };
+    let metadata = &stored["metadata"];
+    let maps = [&stored["data"], &stored["stringData"], &metadata["labels"], &metadata["annotations"]];
+    let names = maps.into_iter().filter_map(Value::as_object).flat_map(|map| map.keys().map(String::as_str));
+    let lost: Vec<_> = names.filter(|name| !["tls.crt", "tls.key"].contains(name)).collect();
+    if lost.is_empty() {
+        return Ok(metadata["resourceVersion"].clone());
+    }
+    let message = format!("the Secret exists, and replacing it would remove {}", printable(&lost.join(", ")));
+    Err(Failure::error(message).hint("change it with 'meshstore mesh edit' or 'meshstore mesh apply'"))
 }
