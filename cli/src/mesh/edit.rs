@@ -1,6 +1,6 @@
 //! `mesh edit`: edits a resource in the user's editor, shows the plan of the change, and applies it.
 //!
-//! - Only what was planned is applied. If another user changes the resource meanwhile, that is a conflict.
+//! - Only what was planned is applied. If another user changes or deletes the resource, that is a conflict.
 //! - The edited file is deleted only after it has been applied, or if it has no changes.
 
 use std::{
@@ -13,9 +13,10 @@ use std::{
 use client::{
     Client,
     explain::{PlanRequest, PlanResponse},
-    mesh::{ApplyRequest, Source},
+    mesh::{Action, ApplyRequest, DescribeResponse, Resource, Source},
 };
 use tokio::process::Command;
+use types::printable;
 
 use super::{
     AdminFlags,
@@ -67,11 +68,12 @@ impl EditArgs {
         }
         self.admin.extra_time += plan::REPLAY_TIME;
         let client = self.admin.client().await?;
-        let original = describe::fetch(&client, name).await?.yaml;
+        let DescribeResponse { yaml: original, status, .. } = describe::fetch(&client, name).await?;
+        let opened = status.and_then(|status| status.resource).unwrap_or_default();
         // Only this user can read the file, into which secrets may be typed.
         let mut file = tempfile::Builder::new().prefix("meshstore-edit-").suffix(".yaml").tempfile()?;
         file.write_all(original.as_bytes())?;
-        let outcome = Box::pin(self.edit(&client, file.path(), &original)).await;
+        let outcome = Box::pin(self.edit(&client, &opened, file.path(), &original)).await;
         if outcome.is_err() && fs::read_to_string(file.path()).is_ok_and(|text| text != original) {
             file.disable_cleanup(true);
             writeln!(io::stderr(), "Your edit is in {}", file.path().display())?;
@@ -80,7 +82,7 @@ impl EditArgs {
     }
 
     /// Opens the editor until the user applies the file or gives up.
-    async fn edit(&self, client: &Client, path: &Path, original: &str) -> Result<(), Failure> {
+    async fn edit(&self, client: &Client, opened: &Resource, path: &Path, original: &str) -> Result<(), Failure> {
         loop {
             open_editor(path).await?;
             let text = fs::read_to_string(path).map_err(|error| unreadable("the edited file", path, &error))?;
@@ -99,6 +101,10 @@ impl EditArgs {
                     return Err(Failure::already_printed(failure.exit));
                 }
             };
+            if creates(&plan, opened) {
+                let message = format!("{} has been deleted meanwhile", printable(&opened.to_string()));
+                return Err(Failure::error(message).hint("to create it again, use 'meshstore mesh apply'"));
+            }
             if self.yes && plan::broken(&plan) > 0 {
                 return Err(Failure::new(plan::BREAKS, "observed calls would break, so nothing was applied"));
             }
@@ -143,6 +149,13 @@ impl EditArgs {
         // The plan has shown the warnings.
         ChangeResult { warnings: Vec::new(), ..result }.await_and_print(client, &self.wait, self.output).await
     }
+}
+
+/// Whether the plan creates a resource. The server ignores the `resourceVersion` of a resource that does not exist.
+fn creates(plan: &PlanResponse, resource: &Resource) -> bool {
+    let changes = plan.result.iter().flat_map(|result| &result.changes);
+    let mut created = changes.filter(|change| change.action() == Action::Created).flat_map(|change| &change.resource);
+    created.any(|one| one.to_string() == resource.to_string())
 }
 
 /// The variable may have arguments, such as `code --wait`, so a shell runs it.

@@ -4,7 +4,7 @@
 //
 // Each argument is HOST:PORT. OUTBOUND: the proxy of Bookinfo's `details`, which may call `ratings`. The working directory has
 // the administrator's credentials. With the variable SCREENSHOTS, it saves a picture of each page in that directory.
-import { deepEqual, doesNotMatch, equal, match } from "node:assert/strict";
+import { deepEqual, doesNotMatch, equal, match, throws } from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer, get } from "node:http";
@@ -217,6 +217,15 @@ async function othersHaveTheirOwnRights() {
   await click(editor, "Plan");
   await click(editor, "Apply");
   await editor.getByRole("group").getByText(/editor-ed/).waitFor();
+  await link(editor, "Edit …").click();
+  const text = await editorText(editor);
+  const deletes = `meshstore mesh delete authorizationpolicy ratings -n shop --server ${server}; sed -i s/POST/PUT/`;
+  process.env.KUBE_EDITOR = deletes;
+  throws(() => meshstore("mesh edit authorizationpolicy ratings -n shop --yes"), /has been deleted meanwhile/);
+  await click(editor, "Plan");
+  await editor.getByRole("button", { name: "Create it again" }).waitFor();
+  equal(await editorText(editor), text);
+  step("an edit does not bring back a deleted resource unasked");
   await link(editor, "Store").click();
   await editor.getByText("Only administrators see this page.").waitFor();
   await editor.close();

@@ -1,7 +1,7 @@
 // Edits resources as YAML. Only a text whose plan the user has seen can be applied.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { RevisionDiffs } from "../changes/diffs";
-import { nameOf, useCall } from "../grpc";
+import { nameOf, titleOf, useCall } from "../grpc";
 import type { ApplyResponse, PlanResponse, Resource } from "../grpc.generated";
 import { link, resourceLink } from "../route";
 import { Diagnostics } from "./diagnostics";
@@ -16,7 +16,7 @@ interface Properties {
   draftKey: string;
   /** The text at the start. A later change of it does not replace the user's text. */
   original: string;
-  /** The resource as the store has it now. */
+  /** The newest version of the resource that the page has read. */
   stored?: Resource;
   /** The namespace of resources without one. */
   namespace: string;
@@ -56,6 +56,9 @@ export function Edit({ draftKey, original, stored, namespace, isInKubernetes, ca
     applying.reset();
     void planning.call({ ...request, seconds: REPLAYED_SECONDS });
   };
+  // The server ignores the `resourceVersion` of a resource that does not exist.
+  const wasDeleted =
+    stored && plan?.result.changes.some((one) => one.action === "CREATED" && titleOf(one.resource) === titleOf(stored));
   const failure = loadFailure ?? (last.rejection ? undefined : last.failure);
   return (
     <>
@@ -90,10 +93,15 @@ export function Edit({ draftKey, original, stored, namespace, isInKubernetes, ca
       </section>
       {plan && (
         <Plan plan={plan}>
+          {wasDeleted && (
+            <p class="note failing" role="alert">
+              <b>This resource was deleted while you were editing it.</b> The page Changes says by whom, and why.
+            </p>
+          )}
           {!isInKubernetes && (
             <Confirm
               plan={plan}
-              verb="Apply"
+              verb={wasDeleted ? "Create it again" : "Apply"}
               isPending={applying.isPending}
               onConfirm={(message) => applying.call({ ...request, message, planned: plan.result.changes })}
             />

@@ -87,7 +87,7 @@ function Verdict({ plan }: { plan: PlanResponse }) {
 
 interface ConfirmProperties {
   plan: PlanResponse;
-  verb: "Apply" | "Delete";
+  verb: "Apply" | "Delete" | "Create it again";
   isPending?: boolean;
   onConfirm: (message: string) => void;
 }
@@ -103,7 +103,7 @@ export function Confirm({ plan, verb, isPending, onConfirm }: ConfirmProperties)
       <label class="grow">
         Reason <input type="text" name="message" maxLength={200} placeholder="for the history" />
       </label>
-      <button type="submit" class={isHarmful || verb === "Delete" ? "action danger" : "primary"} disabled={isPending}>
+      <button type="submit" class={isHarmful || verb !== "Apply" ? "action danger" : "primary"} disabled={isPending}>
         {isHarmful ? `${verb} anyway` : verb}
       </button>
     </form>

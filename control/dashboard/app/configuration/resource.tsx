@@ -62,7 +62,7 @@ function Described({ id, action }: { id: ResourceId; action: string | null }) {
           {...common}
           draftKey={`${id.group} ${titleOf(id)}`}
           original={yaml}
-          stored={isDeleted ? undefined : status.resource}
+          stored={status.resource}
         />
       ) : action === "delete" ? (
         <Delete {...common} yaml={yaml} />
