@@ -184,7 +184,7 @@ impl RemoveArgs {
         let Self { host, reason, output, admin } = self;
         let client = admin.client().await?;
         let removed = client.remove_host(&host, &reason).await.map_err(failed)?;
-        crate::identity::revocation_warnings::warn_of_open_connections(&client).await?;
+        crate::identity::revocation_warnings::warn(&client, None).await?;
         let document = RemovalResult {
             name: &host,
             revoked_certificates: removed.certificates,

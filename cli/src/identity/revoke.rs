@@ -71,9 +71,13 @@ impl RevokeArgs {
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke"))?;
         let client = admin.client().await?;
+        // The revocation itself needs no plan, which a server of 0.4.0 cannot make.
+        let plan = client.plan_revocation(target.clone()).await;
+        let identity = identity.or_else(|| only_identity(plan.as_ref().ok()?));
+        let service_account = identity.as_deref().map(cell::short_identity);
         if dry_run {
-            let PlanRevocationResponse { certificates, total } =
-                client.plan_revocation(target).await.map_err(failed)?;
+            let PlanRevocationResponse { certificates, total } = plan.map_err(failed)?;
+            revocation_warnings::warn(&client, service_account.as_deref()).await?;
             if total as usize > certificates.len() {
                 writeln!(io::stderr(), "warning: only {} of {total} certificates are listed", certificates.len())?;
             }
@@ -84,12 +88,7 @@ impl RevokeArgs {
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason.unwrap_or_default()).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
-        let service_account = identity.as_deref().map(cell::short_identity);
-        revocation_warnings::warn_of_open_connections(&client).await?;
-        if let Some(service_account) = &service_account {
-            revocation_warnings::warn_of_grants(&client, service_account).await?;
-            revocation_warnings::warn_of_editor_grants(&client, service_account).await?;
-        }
+        revocation_warnings::warn(&client, service_account.as_deref()).await?;
         let document = json!({"revokedCertificates": revoked.certificates, "revokedTokens": revoked.tokens});
         output.print_line(&document, format!("Revoked: {}", count(revoked.certificates, revoked.tokens)))?;
         fail_if_lagging(&lagging?)?;
@@ -105,6 +104,12 @@ impl RevokeArgs {
             "To let the workload rejoin, create a join token and start its proxy with it:\n  meshstore cluster token create {service_account} > token"
         )?)
     }
+}
+
+/// The SPIFFE ID of the certificates, if all have the same.
+fn only_identity(plan: &PlanRevocationResponse) -> Option<String> {
+    let first = &plan.certificates.first()?.spiffe_id;
+    plan.certificates.iter().all(|one| one.spiffe_id == *first).then(|| first.clone())
 }
 
 fn count(certificates: u32, tokens: u32) -> String {

@@ -17,8 +17,8 @@ use crate::{
     access::{self, ALERT_METRICS, SLO_METRICS},
     alerts,
     api::{self, ApiService},
-    changes, error, graph, hosts, pages, prometheus, proofs, search, series, service_page, single_sign_on, status, tap,
-    usage,
+    changes, error, graph, hosts, identity, pages, prometheus, search, series, service_page, single_sign_on, status,
+    tap, usage,
 };
 
 /// Whether the path belongs to the dashboard or its API. `/` redirects to the dashboard.
@@ -40,7 +40,8 @@ impl Dashboard {
         let state = Arc::new(DashboardState::new(config));
         let signed_in = Router::new()
             .route("/v1/api/{service}/{method}", get(api::transcode).post(api::transcode))
-            .route("/v1/identity/proofs/{serial}", get(proofs::inclusion))
+            .route("/v1/identity/proofs/{serial}", get(identity::inclusion_proof))
+            .route("/v1/identity/warnings/{namespace}/{name}", get(identity::revocation_warnings))
             .route("/v1/mesh/graph", get(graph::graph))
             .route("/v1/mesh/series", get(series::mesh_series))
             .route("/v1/mesh/services", get(service_page::services))

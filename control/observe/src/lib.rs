@@ -40,6 +40,7 @@ mod queries;
 mod report;
 mod requests;
 mod response_cache;
+pub mod revocation_warnings;
 mod series;
 mod states;
 mod visibility;

@@ -269,11 +269,13 @@ async function revokes(page) {
   await looksRight(page, "identity");
   await page.getByRole("searchbox", { name: /identity or serial/ }).fill("bookinfo-details");
   await link(page, "default/bookinfo-ratings").waitFor({ state: "detached" });
+  meshstore("host add vm-1 --service-accounts bookinfo-details");
   await link(page, "default/bookinfo-details").click();
   await page.getByText("Verified.").waitFor();
   await page.getByText("It began with: join token.").waitFor();
   await click(page, "Revoke this certificate …");
   await page.getByText(/It cuts off these instances: details/).waitFor();
+  await page.getByText(/a HostGrant lets these hosts start default\/bookinfo-details again/).waitFor();
   await looksRight(page, "certificate");
   await page.getByLabel("Reason").fill("the key was copied");
   await click(page, "Revoke");

@@ -81,6 +81,7 @@ const PATHS: &[(&str, &str)] = &[
     // `dashboard_api.rs` checks which sessions may call which method. These sessions have no CSRF token.
     ("/v1/api/{service}/{method}", "vea"),
     ("/v1/identity/proofs/{serial}", ""),
+    ("/v1/identity/warnings/{namespace}/{name}", ""),
     ("/v1/login", "lrvea"),
     ("/v1/login/certificate", "lrvea"),
     ("/v1/login/confirm", "lrvea"),

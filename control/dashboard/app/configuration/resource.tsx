@@ -58,12 +58,7 @@ function Described({ id, action }: { id: ResourceId; action: string | null }) {
         </p>
       </header>
       {action === "edit" ? (
-        <Edit
-          {...common}
-          draftKey={`${id.group} ${titleOf(id)}`}
-          original={yaml}
-          stored={status.resource}
-        />
+        <Edit {...common} draftKey={`${id.group} ${titleOf(id)}`} original={yaml} stored={status.resource} />
       ) : action === "delete" ? (
         <Delete {...common} yaml={yaml} />
       ) : (

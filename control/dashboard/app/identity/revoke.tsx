@@ -1,11 +1,15 @@
 // A revocation in two steps: its plan shows what it cuts off, and only then can it be confirmed.
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { session, usePolled } from "../client";
 import { plural } from "../format";
 import { useCall } from "../grpc";
 import type { IssuedCertificate, PlanRevocationResponse, RevokeRequest } from "../grpc.generated";
 import { fromHex, toBase64 } from "../store/bytes";
 import { shortIdentity, usersOf } from "./certificates";
 import { Certificates, useProxies } from "./table";
+
+const WARNINGS_POLL_MS = 15_000;
 
 export function Revoke({ certificate: { serial, spiffeId } }: { certificate: IssuedCertificate }) {
   const [target, setTarget] = useState<Partial<RevokeRequest>>({});
@@ -35,8 +39,7 @@ export function Revoke({ certificate: { serial, spiffeId } }: { certificate: Iss
     <section>
       <h2>Revocation</h2>
       {plan ? (
-        <>
-          <Consequences plan={plan} />
+        <Consequences plan={plan} identity={shortIdentity(spiffeId)}>
           <form class="controls" onSubmit={confirm}>
             <label class="grow">
               Reason <input type="text" name="reason" maxLength={200} placeholder="for the CA log" required />
@@ -48,7 +51,7 @@ export function Revoke({ certificate: { serial, spiffeId } }: { certificate: Iss
               Cancel
             </button>
           </form>
-        </>
+        </Consequences>
       ) : (
         <div class="controls">
           {choose({ serial: toBase64(fromHex(serial)) }, "Revoke this certificate …")}
@@ -64,9 +67,19 @@ export function Revoke({ certificate: { serial, spiffeId } }: { certificate: Iss
   );
 }
 
-function Consequences({ plan: { certificates, total } }: { plan: PlanRevocationResponse }) {
+interface ConsequencesProperties {
+  plan: PlanRevocationResponse;
+  /** `NAMESPACE/SERVICE_ACCOUNT` */
+  identity: string;
+  /** The form, which appears only after all consequences have. */
+  children: ComponentChildren;
+}
+
+function Consequences({ plan: { certificates, total }, identity, children }: ConsequencesProperties) {
   const proxies = useProxies();
-  if (!proxies) return <p class="waiting">Looking for the instances …</p>;
+  const { value: warnings, error } = usePolled<string[]>(`/v1/identity/warnings/${identity}`, WARNINGS_POLL_MS);
+  if (!proxies || !warnings)
+    return error ? <p class="note failing">{error.message}</p> : <p class="waiting">Looking for the instances …</p>;
   const instances = [...new Set(certificates.flatMap((one) => usersOf(one, proxies)))];
   const isPartial = total > certificates.length;
   return (
@@ -78,7 +91,16 @@ function Consequences({ plan: { certificates, total } }: { plan: PlanRevocationR
           : `No connected proxy uses ${isPartial ? `one of the newest ${certificates.length}` : "them"}.`}{" "}
         Any user, host or server with one of them loses its access, too.
       </p>
+      {identity === `meshstore-system/${session.value?.user}` && (
+        <p class="note failing">This is your own identity. Without another credential, you lose your access.</p>
+      )}
+      {warnings.map((warning) => (
+        <p key={warning} class="note degraded wrapped">
+          <b>Warning:</b> {warning}
+        </p>
+      ))}
       <Certificates label="Certificates to revoke" certificates={certificates} empty="" />
+      {children}
     </>
   );
 }
