@@ -29,7 +29,7 @@ export function StorePage() {
       </header>
       <div class="browser">
         <section aria-label="Keys" class="note tree">
-          <Level key={prefix} prefix={toBase64(new TextEncoder().encode(prefix))} isRoot />
+          <Level key={prefix} prefix={toBase64(new TextEncoder().encode(prefix))} depth={0} />
         </section>
         {selected ? (
           <KeyDetails key={selected} encoded={selected} />

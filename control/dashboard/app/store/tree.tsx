@@ -6,21 +6,32 @@ import type { KeyEntry } from "../grpc.generated";
 import { parameters, setParameters } from "../route";
 import { fromBase64, keyText } from "./bytes";
 
+/** Each open level polls, so one key with a thousand slashes must not open them all. */
+const OPENED_DEPTH_MAX = 8;
+
 /** `prefix`: in base64. The entries of the root show their whole keys. */
-export function Level({ prefix, isRoot }: { prefix: string; isRoot?: boolean }) {
+export function Level({ prefix, depth }: { prefix: string; depth: number }) {
   /** Where the pages up to the current one start, except for the first. */
   const [starts, setStarts] = useState<string[]>([]);
   const { value, error } = useRead("meshstore.mesh.v1.KeyBrowser/ListKeys", { prefix, start: starts.at(-1) });
   if (!value) return <p class={error ? "bad" : "soft"}>{error?.message ?? "Loading …"}</p>;
   const { entries, nextStart } = value;
-  const skipped = isRoot ? 0 : fromBase64(prefix).length;
+  const skipped = depth === 0 ? 0 : fromBase64(prefix).length;
   return (
     <ul>
       {entries.length === 0 && <li class="empty">No keys.</li>}
       {entries.map((entry) => {
         const name = keyText(fromBase64(entry.key).subarray(skipped)) || "(the prefix itself)";
         if (!entry.isPrefix) return <Leaf key={entry.key} entry={entry} name={name} />;
-        return <Branch key={`${entry.key}/`} prefix={entry.key} name={name} isOnly={entries.length === 1} />;
+        return (
+          <Branch
+            key={`${entry.key}/`}
+            prefix={entry.key}
+            name={name}
+            depth={depth + 1}
+            isOnly={entries.length === 1}
+          />
+        );
       })}
       {(starts.length > 0 || nextStart) && (
         <li class="links">
@@ -43,13 +54,15 @@ export function Level({ prefix, isRoot }: { prefix: string; isRoot?: boolean }) 
 }
 
 /** A branch starts open if it is the only entry, or has the chosen key. */
-function Branch({ prefix, name, isOnly }: { prefix: string; name: string; isOnly: boolean }) {
-  const [isOpen, setOpen] = useState(() => isOnly || chosenKey().startsWith(atob(prefix)));
+function Branch({ prefix, name, depth, isOnly }: { prefix: string; name: string; depth: number; isOnly: boolean }) {
+  const [isOpen, setOpen] = useState(
+    () => depth <= OPENED_DEPTH_MAX && (isOnly || chosenKey().startsWith(atob(prefix))),
+  );
   return (
     <li>
       <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
         <summary>{name}</summary>
-        {isOpen && <Level prefix={prefix} />}
+        {isOpen && <Level prefix={prefix} depth={depth} />}
       </details>
     </li>
   );
