@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// The commands without `-o json`, each with the reason.
-const WITHOUT_JSON: [(&str, &str); 23] = [
+const WITHOUT_JSON: [(&str, &str); 21] = [
     ("__complete", "the completion scripts read its output"),
     ("cluster credential sign", "the CLI of another release reads its output"),
     ("completion", "it prints a script"),
@@ -17,8 +17,6 @@ const WITHOUT_JSON: [(&str, &str); 23] = [
     ("exec", "the output is that of its command"),
     ("login", "it is interactive"),
     ("man-pages", "it only writes files"),
-    ("mesh alerts silence", "it prints only an ID"),
-    ("mesh alerts unsilence", "it prints only a confirmation"),
     ("proxy cleanup", "it only logs"),
     ("proxy gateway", "it runs until it is stopped"),
     ("proxy logs", "it prints a log"),

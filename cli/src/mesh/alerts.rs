@@ -56,6 +56,8 @@ enum SilenceCommand {
         #[arg(short, long)]
         message: Option<String>,
         #[command(flatten)]
+        output: Output,
+        #[command(flatten)]
         admin: AdminFlags,
     },
     /// Ends a silence early
@@ -64,6 +66,8 @@ enum SilenceCommand {
     Unsilence {
         /// The ID that 'meshstore mesh alerts' shows
         id: String,
+        #[command(flatten)]
+        output: Output,
         #[command(flatten)]
         admin: AdminFlags,
     },
@@ -76,7 +80,7 @@ impl AlertsArgs {
                 let alerts = self.admin.observer().await?.mesh_alerts().await.map_err(failed)?;
                 self.output.print(&alerts, &mut io::stdout(), |out| print(&alerts, out))
             }
-            Some(SilenceCommand::Silence { matchers: given, duration, message, admin }) => {
+            Some(SilenceCommand::Silence { matchers: given, duration, message, output, admin }) => {
                 let matchers: BTreeMap<_, _> = given.iter().cloned().collect();
                 if matchers.len() < given.len() {
                     return Err(Failure::bad_args("a label is given twice: create one silence for each of its values"));
@@ -87,11 +91,11 @@ impl AlertsArgs {
                     comment: message.unwrap_or_default(),
                 };
                 let silence = admin.client().await?.create_silence(request).await.map_err(failed)?;
-                Ok(writeln!(io::stdout(), "{}", silence.id)?)
+                output.print_line(&serde_json::json!({"id": silence.id}), &silence.id)
             }
-            Some(SilenceCommand::Unsilence { id, admin }) => {
+            Some(SilenceCommand::Unsilence { id, output, admin }) => {
                 admin.client().await?.delete_silence(id.clone()).await.map_err(failed)?;
-                Ok(writeln!(io::stdout(), "The silence {id} has ended.")?)
+                output.print_line(&serde_json::json!({"id": id}), format!("The silence {id} has ended."))
             }
         }
     }

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use client::{
-    Client, ClientError,
+    Client, ClientError, Code,
     mesh::{ApplyRequest, ResourceName, Source},
 };
 use resources::{Id, Kind, Resource, Spec, kinds::secret::Secret};
 use serde_json::Value;
-use tonic::Code;
 use types::printable;
 
 use super::{AdminFlags, dry_run, failed, outcome::ChangeResult, wait::WaitFlags};
