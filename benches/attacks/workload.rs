@@ -46,7 +46,7 @@ impl Workload {
             let endpoint = Endpoint::from_shared(format!("http://localhost:{}", mesh.address().port()))?;
             Ok(endpoint.connect_with_connector(connector).await?)
         };
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
         let mut request =
             Request::new(IstioCertificateRequest { csr: csr.clone(), ..IstioCertificateRequest::default() });

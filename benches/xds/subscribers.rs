@@ -115,7 +115,7 @@ impl Subscriber {
     }
 
     async fn issue(admin: &Client, profile: Profile) -> anyhow::Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let request = IssueCertificateRequest {
             namespace: profile.namespace.clone(),
             service_account: profile.service_account.clone(),

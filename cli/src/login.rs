@@ -72,7 +72,7 @@ impl LoginArgs {
         let start = start.ok_or_else(|| {
             Failure::error("this mesh has no single sign-on").hint("an administrator applies a SingleSignOn")
         })?;
-        let key = KeyPair::generate().map_err(unusable_key)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(unusable_key)?;
         let CertificateResponse { login, chain, servers } = self.log_in(&start, csr(&key)?).await?;
         let (client_certificate, roots) = split(&chain)?;
         let client_key = key.serialize_pem();

@@ -126,7 +126,7 @@ impl CreateArgs {
             let failure = Failure::bad_args(format!("{} has credentials already", directory.display()));
             return Err(failure.hint("give another --credentials-dir"));
         }
-        let key = KeyPair::generate().map_err(unusable_key)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(unusable_key)?;
         admin.ignores_current_context = data_dir.is_some();
         let client = match data_dir {
             Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,

@@ -113,7 +113,7 @@ fn key(path: &Path) -> Result<(KeyPair, Zeroizing<String>), Failure> {
         let text = Zeroizing::new(fs::read_to_string(path)?);
         return Ok((KeyPair::from_pem(&text).map_err(unusable_key)?, text));
     }
-    let key = KeyPair::generate().map_err(unusable_key)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(unusable_key)?;
     let text = Zeroizing::new(key.serialize_pem());
     Ok((key, text))
 }

@@ -46,7 +46,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], validity: Duration) -> Re
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     let now = SystemTime::now();
     (params.not_before, params.not_after) = (now.into(), (now + validity).into());
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.self_signed(&key).map_err(failed)?;
 
     let written = write(directory, &files, &certificate.pem(), &Zeroizing::new(key.serialize_pem()));

@@ -14,7 +14,7 @@ use crate::{
 
 /// The certificate of a host that has no other. No client trusts it.
 static SELF_SIGNED: LazyLock<Option<SecretContent>> = LazyLock::new(|| {
-    let key = rcgen::KeyPair::generate().ok()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
     let mut parameters = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
     parameters.distinguished_name.push(rcgen::DnType::CommonName, "meshstore default certificate");
     let chain = parameters.self_signed(&key).ok()?.pem();
