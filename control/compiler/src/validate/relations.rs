@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use resources::{Id, StoredResource};
+use resources::{Id, Kind, StoredResource, kinds::secret::Secret};
 use serde_json::Value;
 
 use super::references::{CheckTarget, References};
@@ -47,7 +47,11 @@ impl<'a> Relations<'a> {
             }
             _ => None,
         };
-        reads.listed().filter_map(referenced).filter(|other| other != id).collect()
+        // Istio's Gateway names its Secrets without their namespace, so its check reads all Secrets.
+        let secrets = reads.listed().filter(|read| **read == Read::Kind(Kind::Secret));
+        let secrets = secrets.flat_map(|_| self.compiled.snapshot.all::<Secret>()).map(|(secret, _)| secret.id());
+        let secrets = secrets.filter(|secret| names.contains(&secret.name)).cloned();
+        reads.listed().filter_map(referenced).chain(secrets).filter(|other| other != id).collect()
     }
 
     /// The resources that name the resource `id`, among those that `is_candidate` selects. Each one is found only
@@ -155,7 +159,7 @@ mod tests {
             "{blog, edge, old} -> cert -> {}",
         ];
         assert_eq!(found, expected);
-        let other = Id::new(resources::Kind::Service, "other", "web");
+        let other = Id::new(Kind::Service, "other", "web");
         assert_eq!(relations.referrers(&other, |_| true).count(), 0);
     }
 }
