@@ -60,8 +60,7 @@ async fn the_list_has_the_warnings_that_still_hold_and_quotes_no_confidential_re
     let route = |name: &str, header: &str| {
         format!(
             "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {name}}}, spec: {{hosts: [{name}.test],
-             http: [{{headers: {{request: {{set: {{{header}: hunter2}}}}}}, directResponse: {{status: 200}}}},
-                    {{directResponse: {{status: 404}}}}]}}}}"
+             http: [{{headers: {{request: {{set: {{{header}: hunter2}}}}}}, directResponse: {{status: 200}}, timeout: 1s}}]}}}}"
         )
     };
     let applied =
