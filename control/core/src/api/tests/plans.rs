@@ -53,11 +53,11 @@ async fn what_kubernetes_owns_can_be_planned_but_not_applied() {
     let fixture = Fixture::new();
     let mut synced = compiler::testing::read(&service(80)).remove(0).resource;
     synced.annotations.insert(UID_ANNOTATION.to_owned(), "u".to_owned());
-    let syncer = Author::Controller(KUBERNETES_CONTROLLER.to_owned());
+    let author = Author::Controller(KUBERNETES_CONTROLLER.to_owned());
     fixture
         .api
         .config_store
-        .commit(vec![Change::put(synced)], syncer, Mode::PerObject { fence: Vec::new() })
+        .commit(vec![Change::put(synced)], author, Mode::PerObject { fence: Vec::new() })
         .await
         .unwrap();
     // A plan waits for the last all-or-nothing commit to be compiled, but not for a sync.
