@@ -102,7 +102,8 @@ async function showsLiveRequests(page) {
   step("live requests show their details");
   await page.getByRole("button", { name: "Slowest" }).click();
   const recorded = page.locator("section", { has: page.getByRole("heading", { name: "Recorded requests" }) });
-  await recorded.getByRole("group").first().click(TIMEOUT);
+  // The demo's first requests are often the slowest, and it sends them before it turns tracing on.
+  await recorded.getByRole("group").filter({ hasText: "Trace ID" }).first().click(TIMEOUT);
   const id = await recorded.locator("details[open] dt:text('Request ID') + dd").textContent();
   await page.getByRole("combobox", { name: /request ID/ }).fill(id);
   await page.getByRole("option", { name: id }).click(TIMEOUT);
