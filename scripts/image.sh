@@ -17,6 +17,8 @@ files() { # BINARY DIRECTORY
   chmod 755 "$root/usr/local/bin/meshstore"
   cp -L "$nft" "$root/usr/sbin/nft"
   ldd "$binary" "$nft" | grep -oP '\s\K/\S+' | sort -u | xargs cp -L --parents -t "$root"
+  # Only by this cache does the loader find a library outside its default directories, such as that of a newer GCC.
+  if [ -e /etc/ld.so.cache ]; then install -m 644 /etc/ld.so.cache "$root/etc"; fi
   # The public CAs are for ACME, JWKS and TLS origination.
   for file in /etc/protocols /etc/ssl/certs/ca-certificates.crt; do
     if [ -e $file ]; then install -D -m 644 $file "$root$file"; else echo "image.sh: the image lacks $file, as this machine does" >&2; fi
