@@ -315,6 +315,16 @@ impl ConfigKind for DestinationRule {
             &["zoneAwareLbSetting"],
             "a proxy does not know the zones of the other clients: use localityLbSetting",
         ),
+        Unsupported::ignored(
+            "LoadBalancerSettings",
+            &["backendUtilization"],
+            "proxies read no ORCA load reports, and use LEAST_REQUEST instead",
+        ),
+        Unsupported::rejected(
+            "ClientTlsSettings",
+            &["caCertCredentialName"],
+            "put the CA certificates into the Secret that credentialName names, or into the Secret NAME-cacert",
+        ),
         Unsupported::rejected(
             "TunnelProtocol",
             &["POST"],

@@ -26,6 +26,7 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     ),
     mesh(&["certificates", "verifyCertificateAtClient"], DEPRECATED),
     mesh(&["configSources"], "the store is the only source of configuration"),
+    mesh(&["defaultInboundHttpRetryPolicy"], "a sidecar's retries of inbound requests have no settings"),
     mesh(&["defaultTrafficPolicy"], "a DestinationRule for the host * in istio-system has the defaults of all hosts"),
     mesh(&["disableEnvoyListenerLog"], "listeners have no access log of their own"),
     mesh(&["enableEnvoyAccessLogService"], OTLP),
