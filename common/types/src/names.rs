@@ -14,6 +14,9 @@ pub const VHDS_FEATURE: &str = "meshstore.vhds";
 /// The entry in `client_features` by which the built-in proxy says that it can get the filters of a TLS port once, and
 /// each server name of that port as a resource of its own.
 pub const SERVER_NAMES_FEATURE: &str = "meshstore.server_names";
+/// The entry in `client_features` by which the built-in proxy says that its outlier detection knows failure
+/// percentages.
+pub const FAILURE_PERCENTAGE_FEATURE: &str = "meshstore.failure_percentage";
 /// The `transport_protocol` of a filter chain that has only the filters for the server names of its listener. No
 /// connection matches it, and a proxy without [`SERVER_NAMES_FEATURE`] rejects it.
 pub const TEMPLATE_CHAIN: &str = "meshstore.template";

@@ -152,6 +152,7 @@ pub fn proxy(node_type: NodeType) -> Proxy {
         retained_hosts: [].into(),
         uses_vhds: false,
         shares_filters: false,
+        lacks_failure_percentage: false,
         keeps_model: false,
         agent_cluster: None,
     }

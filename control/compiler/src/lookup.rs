@@ -267,6 +267,7 @@ impl From<ProxyProperties> for Proxy {
             retained_hosts: [].into(),
             uses_vhds: false,
             shares_filters: false,
+            lacks_failure_percentage: false,
             keeps_model: false,
             agent_cluster: None,
         }

@@ -15,7 +15,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 
-use types::names::{HTTP_PROXY_ROUTES, SERVER_NAMES_FEATURE, VHDS_FEATURE};
+use types::names::{FAILURE_PERCENTAGE_FEATURE, HTTP_PROXY_ROUTES, SERVER_NAMES_FEATURE, VHDS_FEATURE};
 
 /// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
@@ -70,6 +70,8 @@ pub struct Proxy {
     /// Whether it gets the filters of a TLS port once, and each server name separately: a built-in gateway from release
     /// 0.5 on.
     pub shares_filters: bool,
+    /// Whether it rejects a cluster whose outlier detection has a failure percentage, as release 0.4.0 does.
+    pub(crate) lacks_failure_percentage: bool,
     /// Whether its compiled routes keep their model. Only a description needs that, and no real proxy pays for it.
     pub(crate) keeps_model: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
@@ -131,6 +133,7 @@ impl Proxy {
             has_filter_chain: false,
             uses_vhds: false,
             shares_filters: false,
+            lacks_failure_percentage: false,
             keeps_model: false,
             trusted_proxies: None,
             secrets_dir: None,
@@ -179,6 +182,7 @@ impl Proxy {
                 return Err(error("a gRPC node is neither a gateway nor an Envoy: its id must start with sidecar~"));
             }
         };
+        let has_feature = |name: &str| node.client_features.iter().any(|feature| feature == name);
         let mut proxy = Self {
             id: node.id.clone(),
             node_type,
@@ -207,10 +211,11 @@ impl Proxy {
                 .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
             uses_vhds: match node_type {
                 NodeType::Sidecar => envoy_version(node) >= Some(VHDS_SINCE),
-                NodeType::Gateway => node.client_features.iter().any(|feature| feature == VHDS_FEATURE),
+                NodeType::Gateway => has_feature(VHDS_FEATURE),
             },
             shares_filters: (client, node_type) == (Client::BuiltIn, NodeType::Gateway)
-                && node.client_features.iter().any(|feature| feature == SERVER_NAMES_FEATURE),
+                && has_feature(SERVER_NAMES_FEATURE),
+            lacks_failure_percentage: client == Client::BuiltIn && !has_feature(FAILURE_PERCENTAGE_FEATURE),
             keeps_model: false,
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),

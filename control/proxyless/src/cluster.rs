@@ -120,23 +120,28 @@ fn assignment(name: &str, mut endpoints: Vec<LocalityLbEndpoints>) -> ClusterLoa
     ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints, ..Default::default() }
 }
 
-/// gRPC does not count consecutive errors. It ejects an endpoint that has failed all calls of an interval, and at least
-/// that many. Source: gRFC A50.
+/// gRPC has one failure percentage, and does not count consecutive errors. Unless the sidecar has a percentage of its
+/// own, gRPC ejects an endpoint that has failed all calls of an interval, and at least that many. Source: gRFC A50.
 fn outlier_detection(sidecar: &OutlierDetection) -> Option<OutlierDetection> {
     let thresholds = [
         (sidecar.enforcing_consecutive_5xx, sidecar.consecutive_5xx),
         (sidecar.enforcing_consecutive_gateway_failure, sidecar.consecutive_gateway_failure),
     ];
     let enforced = thresholds.into_iter().filter(|(percent, _)| percent.is_some_and(|percent| percent.value > 0));
-    let errors = enforced.map(|(_, errors)| errors.map_or(CONSECUTIVE_ERRORS, |errors| errors.value)).min()?;
+    let errors = enforced.map(|(_, errors)| errors.map_or(CONSECUTIVE_ERRORS, |errors| errors.value)).min();
+    let (percent, request_volume) = match sidecar.failure_percentage_threshold {
+        Some(percent) => (percent.value, None),
+        None => (100, number(errors?)),
+    };
     Some(OutlierDetection {
         interval: sidecar.interval,
         base_ejection_time: sidecar.base_ejection_time,
         max_ejection_percent: sidecar.max_ejection_percent,
         enforcing_success_rate: number(0),
         enforcing_failure_percentage: number(100),
-        failure_percentage_threshold: number(99),
-        failure_percentage_request_volume: number(errors),
+        // gRPC ejects above its threshold, and Envoy at it.
+        failure_percentage_threshold: number(percent.saturating_sub(1)),
+        failure_percentage_request_volume: request_volume,
         // Every status but OK is a failure, so a few NOT_FOUND would eject the only endpoint.
         failure_percentage_minimum_hosts: number(2),
         ..Default::default()

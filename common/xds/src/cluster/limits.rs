@@ -3,9 +3,12 @@
 use std::{mem, time::Duration};
 
 use filters::protobuf::{XdsError, flag, number, optional_duration, reject_unread_fields};
-use proto::envoy::config::cluster::v3::{
-    CircuitBreakers, OutlierDetection as WireOutlierDetection,
-    circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
+use proto::{
+    envoy::config::cluster::v3::{
+        CircuitBreakers, OutlierDetection as WireOutlierDetection,
+        circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
+    },
+    google::protobuf::UInt32Value,
 };
 
 /// Envoy's default limits of circuit breakers.
@@ -49,6 +52,8 @@ pub struct OutlierDetection {
     pub splits_local_origin: bool,
     /// Consecutive local-origin failures that eject an endpoint.
     pub consecutive_local: Option<u32>,
+    /// The percentage of failed requests in one interval that ejects an endpoint.
+    pub failure_percentage: Option<u32>,
     /// Time between two ejection sweeps.
     pub interval: Duration,
     /// The base ejection time.
@@ -115,6 +120,11 @@ pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection
             wire.consecutive_local_origin_failure.take(),
             wire.enforcing_consecutive_local_origin_failure.take(),
             100,
+        )?,
+        failure_percentage: detector(
+            wire.failure_percentage_threshold.take().or(Some(UInt32Value { value: 85 })),
+            wire.enforcing_failure_percentage.take(),
+            0,
         )?,
         interval: seconds(wire.interval.take(), "interval", 10)?,
         base_ejection,

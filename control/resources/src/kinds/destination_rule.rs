@@ -223,7 +223,12 @@ message! {
         consecutive_errors: u32,
         /// Ejects an endpoint after this many consecutive responses with status 502, 503 or 504. Default: off.
         consecutive_gateway_errors: Option<u32>,
-        /// The time between sweeps that return ejected endpoints to the pool. Default: `10s`.
+        /// Ejects an endpoint if at least this percentage of its requests in one `interval` have failed; 0 disables
+        /// that. It applies only to endpoints with 50 requests in that interval, and only if there are five of them.
+        /// Default: off.
+        failure_percentage_threshold: u32,
+        /// The time between sweeps, which compare failure percentages and return ejected endpoints to the pool.
+        /// Default: `10s`.
         interval: Option<GoDuration>,
         /// The duration of the first ejection. Repeated ejections last longer, up to 300 seconds or this value.
         /// Default: `30s`.
@@ -353,6 +358,13 @@ impl DestinationRule {
         let of_ports = self.policies().flat_map(|policy| &policy.port_level_settings).map(|port| &port.load_balancer);
         let all = self.policies().map(|policy| &policy.load_balancer).chain(of_ports);
         all.flatten().flat_map(|balancer| &balancer.locality_lb_setting)
+    }
+
+    /// The outlier detection at all levels.
+    pub fn outlier_detections(&self) -> impl Iterator<Item = &OutlierDetection> {
+        let of_ports = self.policies().flat_map(|policy| &policy.port_level_settings);
+        let of_ports = of_ports.map(|port| &port.outlier_detection);
+        self.policies().map(|policy| &policy.outlier_detection).chain(of_ports).flatten()
     }
 
     /// The TLS settings at all levels.

@@ -25,7 +25,7 @@ use super::{
     connect::Connected,
     connector::{ConnectionSettings, Connector, ConnectorTls},
     health_check::{EndpointHealthChecker, HealthChanges},
-    outlier::{RequestResult, may_eject},
+    outlier::{RequestResult, may_eject, sweep},
     tls_origination,
     tls_origination::ClientCertificates,
     tunnel,
@@ -54,9 +54,19 @@ impl Cluster {
     /// Records a result for outlier detection, and ejects the endpoint if it has failed too often.
     pub(super) fn record_result(&self, endpoint: &Endpoint, result: RequestResult) {
         let Some(outlier) = &self.config.outlier else { return };
-        if !endpoint.health.record_result(outlier, result) {
-            return;
+        if outlier.failure_percentage.is_some() && endpoint.health.is_sweep_due(outlier, Instant::now()) {
+            let states = self.balancer.endpoints().map(|one| (one, &one.health));
+            for failing in sweep(outlier, states, Instant::now()) {
+                self.eject(failing, outlier);
+            }
         }
+        if endpoint.health.record_result(outlier, result) {
+            self.eject(endpoint, outlier);
+        }
+    }
+
+    /// Ejects an endpoint, unless too many are ejected already.
+    fn eject(&self, endpoint: &Endpoint, outlier: &xds::OutlierDetection) {
         let (all, ejected) = self.health();
         if may_eject(outlier, ejected, all) {
             endpoint.health.eject(outlier, Instant::now());

@@ -1,6 +1,7 @@
-//! Outlier detection: passive health checking of endpoints. Source: Envoy's `OutlierDetection`, consecutive errors.
+//! Outlier detection: passive health checking of endpoints. Source: Envoy's `OutlierDetection`.
 //!
-//! - An endpoint that fails repeatedly is ejected for some time, if the cluster's settings say so.
+//! - An endpoint is ejected for some time after consecutive errors, or for its failure percentage in an interval, if
+//!   the cluster's settings say so.
 //! - An endpoint that cannot be reached is deprioritized for some time. This needs no settings.
 
 use std::{
@@ -19,8 +20,14 @@ pub(crate) struct OutlierState {
     failures_5xx: AtomicU32,
     failures_gateway: AtomicU32,
     failures_local: AtomicU32,
+    /// When it was added or last swept. The next two fields count from then on, if there is a failure percentage.
+    swept_at: AtomicU64,
+    interval_requests: AtomicU32,
+    interval_failures: AtomicU32,
+    /// Its failures in the last interval, if they have reached the failure percentage.
+    failures_swept: AtomicU32,
     ejections: AtomicU32,
-    /// The consecutive errors for which it was ejected last.
+    /// The errors for which it was ejected last.
     ejected_after: AtomicU32,
     /// 0 if it was never ejected.
     ejected_until: AtomicU64,
@@ -32,6 +39,13 @@ pub(crate) struct OutlierState {
 pub(crate) const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// A host that does not respond stays in the mesh for this time at least, until its registration expires.
 pub(crate) const TIMEOUT_BACKOFF: Duration = Duration::from_secs(10);
+
+/// A failure percentage counts only for an endpoint with this many requests in the interval. Source: Envoy's default
+/// `failure_percentage_request_volume`.
+const REQUEST_VOLUME_MIN: u32 = 50;
+/// A failure percentage counts only if this many endpoints have that volume. Source: Envoy's default
+/// `failure_percentage_minimum_hosts`.
+const HOSTS_MIN: usize = 5;
 
 /// The result of a request, as outlier detection sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +84,10 @@ impl OutlierState {
             failures_5xx: AtomicU32::new(0),
             failures_gateway: AtomicU32::new(0),
             failures_local: AtomicU32::new(0),
+            swept_at: AtomicU64::new(millis(Instant::now().saturating_duration_since(epoch))),
+            interval_requests: AtomicU32::new(0),
+            interval_failures: AtomicU32::new(0),
+            failures_swept: AtomicU32::new(0),
             ejections: AtomicU32::new(0),
             ejected_after: AtomicU32::new(0),
             ejected_until: AtomicU64::new(0),
@@ -144,9 +162,33 @@ impl OutlierState {
         if is_local {
             return by_local;
         }
+        if outlier.failure_percentage.is_some() {
+            self.interval_requests.fetch_add(1, Relaxed);
+            self.interval_failures.fetch_add((result != RequestResult::Success).into(), Relaxed);
+        }
         let gateway = matches!(result, RequestResult::GatewayError | RequestResult::NoResponse);
         let by_5xx = over(result != RequestResult::Success, &self.failures_5xx, outlier.consecutive_5xx);
         over(gateway, &self.failures_gateway, outlier.consecutive_gateway) || by_5xx
+    }
+
+    /// Whether its cluster needs a [`sweep`]. Requests ask this, so that an idle cluster needs no timer.
+    pub(super) fn is_sweep_due(&self, outlier: &OutlierDetection, now: Instant) -> bool {
+        self.millis(now).saturating_sub(self.swept_at.load(Relaxed)) >= millis(outlier.interval)
+    }
+
+    /// Starts a new interval. Returns whether the last one has reached the failure percentage, or `None` if it has had
+    /// too few requests.
+    fn end_interval(&self, outlier: &OutlierDetection, now: Instant) -> Option<bool> {
+        let now = self.millis(now);
+        let elapsed = now.saturating_sub(self.swept_at.swap(now, Relaxed));
+        let requests = self.interval_requests.swap(0, Relaxed);
+        let failures = self.interval_failures.swap(0, Relaxed);
+        // After an idle time, the ejection that a timely sweep would have started has already expired.
+        let is_recent = elapsed < millis(outlier.interval.saturating_add(outlier.base_ejection));
+        let has_volume = is_recent && requests >= REQUEST_VOLUME_MIN;
+        let is_over = u64::from(failures) * 100 >= u64::from(outlier.failure_percentage?) * u64::from(requests);
+        self.failures_swept.store(if has_volume && is_over { failures } else { 0 }, Relaxed);
+        has_volume.then_some(is_over)
     }
 
     /// Ejects the endpoint for the base ejection time multiplied by its ejections so far. Each interval without an
@@ -159,7 +201,7 @@ impl OutlierState {
         let count = self.ejections.load(Relaxed).saturating_sub(decrement) + 1;
         let time = outlier.base_ejection.saturating_mul(count).min(outlier.max_ejection);
         self.ejections.store(count, Relaxed);
-        let counts = [&self.failures_5xx, &self.failures_gateway, &self.failures_local];
+        let counts = [&self.failures_5xx, &self.failures_gateway, &self.failures_local, &self.failures_swept];
         let errors = counts.iter().map(|count| count.swap(0, Relaxed)).max().unwrap_or(0);
         self.ejected_after.store(errors, Relaxed);
         self.ejected_until.store(now.saturating_add(millis(time)).max(1), Relaxed);
@@ -168,6 +210,24 @@ impl OutlierState {
     fn millis(&self, now: Instant) -> u64 {
         millis(now.saturating_duration_since(self.epoch))
     }
+}
+
+/// Starts a new interval for all `endpoints` of a cluster. Returns those that have reached the failure percentage in
+/// the last one, and are not ejected yet.
+pub(super) fn sweep<'a, E>(
+    outlier: &OutlierDetection,
+    endpoints: impl Iterator<Item = (E, &'a OutlierState)>,
+    now: Instant,
+) -> Vec<E> {
+    let with_volume = endpoints.filter_map(|(endpoint, state)| {
+        let is_over = state.end_interval(outlier, now)?;
+        (!state.is_ejected(now)).then_some((endpoint, is_over))
+    });
+    let with_volume: Vec<_> = with_volume.collect();
+    if with_volume.len() < HOSTS_MIN {
+        return Vec::new();
+    }
+    with_volume.into_iter().filter_map(|(endpoint, is_over)| is_over.then_some(endpoint)).collect()
 }
 
 /// Whether another of `total` endpoints may be ejected while `ejected` already are. Source: Envoy's
@@ -187,6 +247,7 @@ mod tests {
             consecutive_gateway: Some(2),
             splits_local_origin: false,
             consecutive_local: Some(2),
+            failure_percentage: None,
             interval: Duration::from_secs(10),
             base_ejection: Duration::from_secs(30),
             max_ejection: Duration::from_mins(5),
@@ -228,6 +289,37 @@ mod tests {
         let over = [ServerError, NoResponse, ServerError, NoResponse, NoResponse]
             .map(|result| health.record_result(&outlier, result));
         assert_eq!(over, [false, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_sweep_finds_the_endpoints_at_the_failure_percentage() {
+        let outlier = OutlierDetection { failure_percentage: Some(50), ..outlier() };
+        // With an epoch in the future, each first interval starts exactly at the epoch.
+        let start = Instant::now() + Duration::from_hours(1);
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (case, hosts, requests, seconds, expected) in [
+            ("enough of all", 5, 50, 10, &[0][..]),
+            ("too few endpoints", 4, 50, 10, &[]),
+            ("too few requests", 5, 48, 10, &[]),
+            ("an old interval", 5, 50, 40, &[]),
+        ] {
+            let states: Vec<_> = (0..hosts).map(|_| OutlierState::new(start)).collect();
+            // The first endpoint fails every second request, the next one every third, and so on.
+            for (period, state) in (2..).zip(&states) {
+                for request in 0..requests {
+                    let fails = request % period == 0;
+                    let result = if fails { RequestResult::ServerError } else { RequestResult::Success };
+                    assert!(!state.record_result(&outlier, result), "no errors are consecutive");
+                }
+            }
+            assert!(!states[0].is_sweep_due(&outlier, at(9)) && states[0].is_sweep_due(&outlier, at(10)));
+            assert_eq!(sweep(&outlier, states.iter().enumerate(), at(seconds)), expected, "{case}");
+            assert!(!states[1].is_sweep_due(&outlier, at(seconds + 9)));
+            for index in expected {
+                states[*index].eject(&outlier, at(seconds));
+                assert_eq!(states[*index].reason(at(seconds)).as_deref(), Some("ejected after 25 errors"));
+            }
+        }
     }
 
     #[test]

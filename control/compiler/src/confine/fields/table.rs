@@ -176,7 +176,7 @@ const CONNECTION_POOL: &[Row] = &[
 const OUTLIER_DETECTION: &[Row] = &[
     shared("consecutive5xxErrors consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures"),
     shared("baseEjectionTime maxEjectionPercent minHealthPercent splitExternalLocalOriginErrors"),
-    shared("outlierDetectionHttpErrorCodes"),
+    shared("outlierDetectionHttpErrorCodes failurePercentageThreshold"),
     tenants(Own, "interval", "the timer of each cluster would keep an idle proxy busy")
         .unless(AtLeast(Duration::from_secs(1))),
 ];

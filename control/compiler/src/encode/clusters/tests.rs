@@ -104,6 +104,21 @@ fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
 }
 
 #[test]
+fn a_proxy_of_the_previous_release_gets_no_failure_percentage() {
+    let previous = Proxy { lacks_failure_percentage: true, ..sidecar("client") };
+    for (percent, proxy, expected) in [(40, sidecar("client"), Some(40)), (0, sidecar("client"), None), (40, previous, None)]
+    {
+        let compiled = compiled(&policy(&format!("outlierDetection: {{failurePercentageThreshold: {percent}}}")));
+        let _connected = compiled.for_proxy(&sidecar("client"), None);
+        let cluster = cluster(&compiled, &proxy);
+        let wire = cluster.outlier_detection.as_ref().unwrap();
+        assert_eq!(wire.failure_percentage_threshold.map(|percent| percent.value), expected);
+        assert_eq!(wire.enforcing_failure_percentage.is_some(), expected.is_some());
+        assert_eq!(xds::ClusterConfig::compile(cluster).unwrap().outlier.unwrap().failure_percentage, expected);
+    }
+}
+
+#[test]
 fn a_destination_rule_has_precedence_over_the_mesh_config() {
     let of_mesh = mesh_config("connectTimeout: 3s, tcpKeepalive: {probes: 4, time: 5s}, enableAutoMtls: false");
     let own = policy("connectionPool: {tcp: {connectTimeout: 1s, tcpKeepalive: {time: 9s}}}");
@@ -163,6 +178,7 @@ fn policies_that_cannot_work_are_rejected() {
     ];
     let others = [
         ("outlierDetection: {consecutiveLocalOriginFailures: 1}", "not counted separately"),
+        ("outlierDetection: {failurePercentageThreshold: 101}", "not a percentage"),
         ("retryBudget: {percent: 101}", "not a percentage"),
         ("tls: {mode: SIMPLE, credentialName: a, caCertificates: /a}", "are mutually exclusive"),
         ("tls: {mode: SIMPLE, caCrl: /a}", "needs caCertificates"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use resources::{
     Code, Id, StoredResource, covers,
     kinds::{
-        destination_rule::{DestinationRule, LocalityLbSetting, TrafficPolicy},
+        destination_rule::{DestinationRule, LocalityLbSetting},
         health_check::HealthCheck,
         secret::Secret,
     },
@@ -31,7 +31,7 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<StoredResource>, mesh: 
         references.warn(id, "spec.trafficPolicy", message, "put all settings into one rule");
     }
     if rule.localities().any(LocalityLbSetting::has_failover)
-        && !merged.iter().flat_map(|(_, rule)| rule.policies()).any(detects_outliers)
+        && merged.iter().all(|(_, rule)| rule.outlier_detections().next().is_none())
         && mesh.destination_rules.health_checks(&host, owner, &id.namespace).is_empty()
     {
         let message = "failover and failoverPriority have no effect without outlier detection or health checks";
@@ -55,10 +55,6 @@ fn check_host(rule: &DestinationRule, name: &str, id: &Id, mesh: &Mesh, referenc
             destination::check_port(id, &field, port.number, host, references);
         }
     }
-}
-
-fn detects_outliers(policy: &TrafficPolicy) -> bool {
-    policy.outlier_detection.is_some() || policy.port_level_settings.iter().any(|port| port.outlier_detection.is_some())
 }
 
 /// A secret is in the namespace of the caller. That is known only for a rule with a selector.

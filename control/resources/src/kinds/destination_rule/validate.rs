@@ -148,6 +148,7 @@ fn check_outlier_detection(check: &mut ResourceCheck, field: &str, outliers: Opt
     check.duration(format_args!("{field}.interval"), outliers.interval);
     check.duration(format_args!("{field}.baseEjectionTime"), outliers.base_ejection_time);
     check.percentage(format_args!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent));
+    check.percentage(format_args!("{field}.failurePercentageThreshold"), Some(outliers.failure_percentage_threshold));
     check.percentage(format_args!("{field}.minHealthPercent"), Some(outliers.min_health_percent));
     if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
         let message = "local-origin failures are not counted separately from responses";
