@@ -23,6 +23,7 @@ mod store;
 mod system;
 mod transparency;
 mod zero_downtime;
+mod zones;
 
 use harness::eventually;
 use host::{Host, USERS};

@@ -38,6 +38,7 @@ mod providers;
 pub(crate) mod quota;
 mod reads;
 mod referenced_objects;
+pub(crate) mod replicas;
 pub(crate) mod rollouts;
 pub(crate) mod scripts;
 mod service_registry;

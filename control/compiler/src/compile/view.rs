@@ -148,6 +148,11 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     let is_permitted = confine_host(inputs, host, &mut rules, &caller.namespace);
     // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
     let mut relevant = MergedRules(&rules).relevant(host, caller, &snapshot.mesh_config);
+    if let Some(group) = &caller.replica_group
+        && MergedRules(&rules).is_zone_aware(&snapshot.mesh_config)
+    {
+        relevant.replica_zones = inputs.replicas.zones(group);
+    }
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
     let needs_own_pools = caller.is_gateway && !caller.client.has(Feature::StreamIsolation);
     relevant.is_gateway = needs_own_pools || (caller.is_gateway && has_undeclared_port());

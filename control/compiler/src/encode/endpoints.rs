@@ -5,6 +5,7 @@
 
 pub(crate) mod remote;
 pub(crate) mod versions;
+mod zone_shares;
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use proto::{
 use resources::{
     Id, Resolution,
     kinds::{
-        destination_rule::{Distance, Subset},
+        destination_rule::{Distance, LocalityPolicy, Subset, ZoneAwareLbSetting},
         locality::Locality,
         peer_authentication::MutualTlsMode,
         service::Topology,
@@ -54,6 +55,11 @@ pub(crate) const TLS_MODE: &str = "istio";
 pub(crate) const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 /// The weight of a locality that gets one percent of the requests. It is above 1 so that a share can be divided.
 const PERCENT_WEIGHT: u64 = 100;
+/// The default `minClusterSize` of zone-aware load balancing. Source: Istio's `ZoneAwareLoadBalancerSetting`.
+const MIN_CLUSTER_SIZE: u32 = 6;
+
+/// The endpoints of one priority.
+type Localities<'a> = BTreeMap<Locality<'a>, Vec<LbEndpoint>>;
 
 /// The endpoints of a destination, in the priorities and with the weights that they have for its caller.
 pub(crate) fn assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAssignment {
@@ -109,8 +115,9 @@ pub(crate) fn add_terminating(assignment: &mut ClusterLoadAssignment, destinatio
 /// Like [`assignment`], without the endpoints in other clusters.
 pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAssignment {
     let ClusterTarget { host, policy, caller, snapshot, .. } = destination;
-    let setting = policy.locality(&snapshot.mesh_config);
-    let mut priorities = BTreeMap::<(usize, Distance), BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
+    let setting = policy.locality(host, &snapshot.mesh_config);
+    let zone_aware = setting.as_ref().and_then(|setting| destination.zone_aware(setting));
+    let mut priorities = BTreeMap::<(usize, Distance), Localities<'_>>::new();
     let spans_clusters = !imports(snapshot, host).is_empty();
     for (workload, endpoint) in by_address(destination).into_values() {
         // A caller outside Kubernetes has no node, and may call the endpoints of all nodes.
@@ -119,10 +126,10 @@ pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAs
         if tier > 0 && host.topology() == Topology::SameNode {
             continue;
         }
-        if spans_clusters && !host.is_ready(workload) {
-            // Otherwise each rolling update would make a share of the calls fail over to other clusters.
+        if (spans_clusters || zone_aware.is_some()) && !host.is_ready(workload) {
+            // Otherwise each rolling update would make a share of the calls fail over to other clusters or zones.
             tier = usize::MAX;
-        } else if policy.load_balancer.locality_lb_setting.is_some() {
+        } else if policy.has_locality_setting() {
             // As in Istio, the locality setting of a destination rule replaces the Service's `trafficDistribution`.
             tier = 0;
         } else if !host.is_ready(workload) {
@@ -134,15 +141,55 @@ pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAs
     }
     let distribute = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
     let mut endpoints = Vec::new();
+    if let Some(setting) = zone_aware
+        && let Some((_, nearest)) = priorities.pop_first()
+    {
+        add_zones(&mut endpoints, nearest, setting, destination);
+    }
     add_priorities(&mut endpoints, priorities.into_values(), distribute);
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
-/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `distribute`: the percentage of
+/// Adds the `nearest` priority of a zone-aware cluster, with the caller's share of each zone as its weight.
+fn add_zones(
+    endpoints: &mut Vec<LocalityLbEndpoints>,
+    nearest: Localities<'_>,
+    setting: &ZoneAwareLbSetting,
+    ClusterTarget { caller, policy, .. }: &ClusterTarget<'_>,
+) {
+    let size = u32::try_from(nearest.values().flatten().count()).unwrap_or(u32::MAX);
+    let mut zones = BTreeMap::new();
+    for (locality, weight) in locality_weights(&nearest, None) {
+        *zones.entry(locality.zone_pattern()).or_default() += weight;
+    }
+    let own = Locality::of_labels(&caller.labels).zone_pattern();
+    let shares = zone_shares::of_caller(&own, &caller.replica_zones, &zones);
+    let Some(mut shares) = shares.filter(|_| size >= setting.min_cluster_size.unwrap_or(MIN_CLUSTER_SIZE)) else {
+        // Least request and slow start compare endpoints only within a locality. So each region becomes one locality.
+        let mut regions = Localities::new();
+        for (Locality([region, ..]), lb_endpoints) in nearest {
+            regions.entry(Locality([region, "", ""])).or_default().extend(lb_endpoints);
+        }
+        return add_priorities(endpoints, [regions].into_iter(), None);
+    };
+    if !policy.detects_failures() {
+        // No call would reach the next priority after a zone has crashed. But the built-in proxy skips unreachable
+        // endpoints within a priority, so each zone stays there with the smallest share.
+        for share in shares.values_mut() {
+            *share = (*share).max(1);
+        }
+    }
+    let has_share = |locality: &Locality<'_>| shares.get(&locality.zone_pattern()).is_some_and(|share| *share > 0);
+    let (with_share, others): (Localities<'_>, _) = nearest.into_iter().partition(|(locality, _)| has_share(locality));
+    add_priorities(endpoints, [with_share].into_iter(), Some(&shares));
+    add_priorities(endpoints, [others].into_iter(), None);
+}
+
+/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `distribute`: the share of
 /// each locality pattern.
 pub(crate) fn add_priorities<'a>(
     endpoints: &mut Vec<LocalityLbEndpoints>,
-    priorities: impl Iterator<Item = BTreeMap<Locality<'a>, Vec<LbEndpoint>>>,
+    priorities: impl Iterator<Item = Localities<'a>>,
     distribute: Option<&BTreeMap<String, u32>>,
 ) {
     for localities in priorities {
@@ -193,7 +240,7 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
 /// The weight of a locality is that of its endpoints. With `distribute`, the localities of each pattern divide its
 /// share by these weights, and all others are omitted.
 fn locality_weights<'a>(
-    localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
+    localities: &Localities<'a>,
     distribute: Option<&BTreeMap<String, u32>>,
 ) -> BTreeMap<Locality<'a>, u64> {
     let weight = |endpoint: &LbEndpoint| endpoint.load_balancing_weight.map_or(1, |weight| u64::from(weight.value));
@@ -352,6 +399,14 @@ impl ClusterTarget<'_> {
     pub(crate) fn name(&self) -> String {
         let version = self.version.map(RolloutVersion::subset);
         outbound_cluster(self.port.number, version.as_deref().unwrap_or(self.subset_name()), &self.host.name)
+    }
+
+    /// The zone-aware setting, if its locality policy is one that gives zones a share. With consistent hashing it does
+    /// not, because a key must reach the same endpoint from all zones.
+    pub(crate) fn zone_aware<'a>(&self, locality: &'a LocalityPolicy) -> Option<&'a ZoneAwareLbSetting> {
+        let LocalityPolicy::ZoneAware(setting) = locality else { return None };
+        let has_zone = Locality::of_labels(&self.caller.labels).has_zone();
+        (has_zone && self.policy.load_balancer.consistent_hash.is_none()).then_some(setting)
     }
 
     fn allows(&self, endpoint: &WorkloadEntry) -> bool {

@@ -16,20 +16,18 @@ use std::{
 use resources::{
     Id, ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
-        config_map::MeshConfig,
-        destination_rule::{DestinationRule, LocalityLbSetting},
-        gateway_api::GATEWAY_LABEL,
-        health_check::HealthCheck,
-        ingress::CLASS_LABEL,
-        locality::Locality,
-        service::Service,
+        config_map::MeshConfig, destination_rule::DestinationRule, gateway_api::GATEWAY_LABEL,
+        health_check::HealthCheck, ingress::CLASS_LABEL, locality::Locality, service::Service,
         store_grant::STORE_SERVICE,
     },
     more_specific, selects, visible,
 };
 use types::{SYSTEM_NAMESPACE, names::service_of_host};
 
-use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
+use super::{
+    ChangedResource, Changes, OrderedMap, Read, record_read,
+    replicas::{ZonePercents, group_of},
+};
 use crate::proxy::{NodeType, Proxy};
 
 pub(crate) use caller::Caller;
@@ -42,6 +40,8 @@ pub(crate) struct DestinationRules {
     health_checks: RulesByHost,
     /// The client labels that rules and the topologies of Services depend on, with reference counts.
     labels: OrderedMap<String, usize>,
+    /// The number of rules that enable zone-aware load balancing.
+    zone_aware_rules: usize,
     /// The rules that name a secret with a client certificate.
     with_certificates: OrderedMap<Id, Arc<StoredResource>>,
 }
@@ -66,6 +66,9 @@ impl DestinationRules {
                 let Some(rule) = stored.own().spec::<DestinationRule>() else { continue };
                 self.rules.update(&rule.host, stored, is_added, history);
                 self.count_labels(rule, is_added);
+                if rule.is_zone_aware() {
+                    self.zone_aware_rules = self.zone_aware_rules.saturating_add_signed(if is_added { 1 } else { -1 });
+                }
                 if rule.client_certificates().next().is_some() {
                     history.change(Read::ClientCertificates);
                     self.with_certificates.remove(stored.id());
@@ -77,24 +80,26 @@ impl DestinationRules {
 
     fn count_labels(&mut self, rule: &DestinationRule, is_added: bool) {
         let selected = rule.selector().into_iter().flat_map(BTreeMap::keys);
-        for label in selected.chain(rule.localities().flat_map(LocalityLbSetting::caller_labels)) {
+        for label in selected.chain(rule.caller_labels()) {
             self.labels.count(label.clone(), if is_added { 1 } else { -1 });
         }
     }
 
     /// The properties of a proxy that any rule depends on.
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
-        let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
         let is_matched_on = |name: &String| {
             [GATEWAY_LABEL, CLASS_LABEL].contains(&name.as_str())
                 || self.labels.contains_key(name)
-                || of_mesh().any(|matched_on| matched_on == name)
+                || mesh.caller_labels().any(|matched_on| matched_on == name)
         };
         let matched_on = proxy.labels.iter().filter(|(name, _)| is_matched_on(name));
         let matched_on = matched_on.map(|(name, value)| (name.clone(), value.clone()));
+        let is_zone_aware = self.zone_aware_rules > 0 || mesh.is_zone_aware();
         Caller {
             namespace: proxy.namespace.clone(),
             labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
+            replica_group: is_zone_aware.then(|| group_of(proxy)).flatten(),
+            replica_zones: ZonePercents::new(),
             is_gateway: proxy.node_type == NodeType::Gateway,
             has_address_limits: false,
             is_refused: false,

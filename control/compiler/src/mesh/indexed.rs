@@ -16,6 +16,7 @@ use super::{
     instance_names,
     parents::parents,
     quota::Quota,
+    replicas::Replicas,
     store_service,
     virtual_services::VirtualServices,
     workload_addresses::WorkloadAddresses,
@@ -37,6 +38,7 @@ pub struct Mesh {
     pub(crate) workload_addresses: Arc<WorkloadAddresses>,
     pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) quota: Arc<Quota>,
     /// The listeners to which each route of the Gateway API attaches.
     pub(super) route_listeners: Collection<ByAge, Arc<[ListenerName]>>,
@@ -58,6 +60,7 @@ impl Mesh {
             workload_addresses: Arc::default(),
             cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
+            replicas: Arc::default(),
             quota: Arc::default(),
             route_listeners: Collection::default(),
             route_counts: OrderedMap::default(),
@@ -102,6 +105,7 @@ impl Mesh {
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.workload_addresses).update(&changed, history);
         Arc::make_mut(&mut mesh.gateway_service_accounts).update(&changed, history);
+        Arc::make_mut(&mut mesh.replicas).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
         mesh

@@ -62,6 +62,8 @@ pub(crate) enum Read {
     /// The workloads of a host, and the Ingresses that have it as a backend. They change far more often than the rest,
     /// and only the route of a canary Ingress depends on them.
     Workloads(String),
+    /// The rounded percentage of a workload's replicas in each zone of a region. Most scaling events leave it as it is.
+    Replicas(String),
     /// Which domains have hosts.
     Domains,
     /// Which wildcards are hosts.

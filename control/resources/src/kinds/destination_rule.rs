@@ -15,7 +15,8 @@ use crate::document::{
 };
 
 pub use load_balancer::{ConsistentHash, HashCookie, LoadBalancerSettings, SimpleLb, Warmup};
-pub use locality::{Distance, LocalityLbSetting};
+pub(crate) use locality::caller_labels;
+pub use locality::{Distance, LocalityLbSetting, LocalityPolicy, ZoneAwareLbSetting};
 pub(crate) use validate::check_pool;
 
 message! {
@@ -315,11 +316,6 @@ impl ConfigKind for DestinationRule {
     const NAMES: KindNames = KindNames::networking("DestinationRule", "destinationrules", &["dr"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::rejected(
-            "LoadBalancerSettings",
-            &["zoneAwareLbSetting"],
-            "a proxy does not know the zones of the other clients: use localityLbSetting",
-        ),
         Unsupported::ignored(
             "LoadBalancerSettings",
             &["backendUtilization"],
@@ -353,11 +349,22 @@ impl DestinationRule {
         self.traffic_policy.iter().chain(self.subsets.iter().flat_map(|subset| &subset.traffic_policy))
     }
 
-    /// The locality settings at all levels.
-    pub fn localities(&self) -> impl Iterator<Item = &LocalityLbSetting> {
+    /// The load balancer settings at all levels.
+    pub fn load_balancers(&self) -> impl Iterator<Item = &LoadBalancerSettings> {
         let of_ports = self.policies().flat_map(|policy| &policy.port_level_settings).map(|port| &port.load_balancer);
         let all = self.policies().map(|policy| &policy.load_balancer).chain(of_ports);
-        all.flatten().flat_map(|balancer| &balancer.locality_lb_setting)
+        all.filter_map(Option::as_deref)
+    }
+
+    /// The labels of a caller that a `failoverPriority` at any level compares.
+    pub fn caller_labels(&self) -> impl Iterator<Item = &String> {
+        self.load_balancers()
+            .flat_map(|one| caller_labels(one.locality_lb_setting.as_ref(), one.zone_aware_lb_setting.as_ref()))
+    }
+
+    /// Whether it enables zone-aware load balancing at any level.
+    pub fn is_zone_aware(&self) -> bool {
+        self.load_balancers().flat_map(|one| &one.zone_aware_lb_setting).any(ZoneAwareLbSetting::is_enabled)
     }
 
     /// The outlier detection at all levels.

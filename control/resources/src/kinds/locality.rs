@@ -38,6 +38,16 @@ impl<'a> Locality<'a> {
         known.map(|(name, part)| (name.to_owned(), part.to_owned()))
     }
 
+    /// Its zone as the pattern `REGION/ZONE`.
+    pub fn zone_pattern(self) -> String {
+        self.0[..2].join("/")
+    }
+
+    /// Whether its zone is known.
+    pub fn has_zone(self) -> bool {
+        !self.0[1].is_empty()
+    }
+
     /// Whether it lies in `pattern`, where `*` or a missing part means all.
     pub fn is_in(self, pattern: &str) -> bool {
         pattern.split('/').zip(self.0).all(|(wanted, part)| wanted == "*" || wanted == part)

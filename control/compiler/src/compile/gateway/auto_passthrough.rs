@@ -48,8 +48,9 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let has_limits = host.has_address_limits(&gateways.proxy.namespace, true);
     let tenant_addresses = has_limits.then(|| TenantAddresses::new(&gateways.compiled.mesh, host));
     let cluster = |(port, subset)| {
-        // The caller's own sidecar follows the traffic policy.
-        let policy = Policy::default();
+        // The caller's own sidecar follows the traffic policy, and the locality settings of the mesh.
+        let mut policy = Policy::default();
+        policy.load_balancer.locality_lb_setting.get_or_insert_default().enabled = Some(false);
         clusters::by_sni(&ClusterTarget {
             host,
             port,

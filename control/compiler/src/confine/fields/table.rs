@@ -144,6 +144,7 @@ const LOAD_BALANCER: &[Row] = &[
     within("warmup", &[shared("duration minimumPercent aggression")]),
     within("localityLbSetting", &[shared("enabled distribute.from distribute.to failover.from failover.to")]),
     shared("localityLbSetting.failoverPriority"),
+    within("zoneAwareLbSetting", &[shared("enabled failover.from failover.to failoverPriority minClusterSize")]),
     within(
         "consistentHash",
         &[

@@ -27,18 +27,19 @@ use super::limits::optional_duration;
 use crate::encode::endpoints::ClusterTarget;
 
 pub(super) fn set(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
-    let ClusterTarget { policy, caller, snapshot, .. } = destination;
+    let ClusterTarget { host, policy, caller, snapshot, .. } = destination;
     let balancer = &policy.load_balancer;
     let (algorithm, config) = balancer.consistent_hash.as_ref().map_or_else(|| simple(balancer), hashing);
     (cluster.lb_policy, cluster.lb_config) = (algorithm.into(), config);
-    let has_distribute =
-        policy.locality(&snapshot.mesh_config).is_some_and(|setting| setting.weights(&caller.labels).is_some());
+    let has_weights = policy
+        .locality(host, &snapshot.mesh_config)
+        .is_some_and(|setting| setting.weights(&caller.labels).is_some() || destination.zone_aware(&setting).is_some());
     // The panic threshold: below this percentage of healthy endpoints, a proxy uses all of them.
     let panic_threshold =
         policy.outlier_detection.as_ref().map_or(0, |outlier_detection| outlier_detection.min_health_percent);
     cluster.common_lb_config = Some(CommonLbConfig {
         healthy_panic_threshold: Some(Percent { value: panic_threshold.into() }),
-        locality_config_specifier: has_distribute
+        locality_config_specifier: has_weights
             .then_some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {})),
         ..Default::default()
     });

@@ -1,6 +1,8 @@
 //! The properties of clusters that end-to-end requests cannot show. The tables in
 //! `tests/end_to_end/envoy_parity/cases/` have the rest.
 
+mod zone_aware;
+
 use std::sync::Arc;
 
 use prost::Message;
@@ -106,7 +108,8 @@ fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
 #[test]
 fn a_proxy_of_the_previous_release_gets_no_failure_percentage() {
     let previous = Proxy { lacks_failure_percentage: true, ..sidecar("client") };
-    for (percent, proxy, expected) in [(40, sidecar("client"), Some(40)), (0, sidecar("client"), None), (40, previous, None)]
+    for (percent, proxy, expected) in
+        [(40, sidecar("client"), Some(40)), (0, sidecar("client"), None), (40, previous, None)]
     {
         let compiled = compiled(&policy(&format!("outlierDetection: {{failurePercentageThreshold: {percent}}}")));
         let _connected = compiled.for_proxy(&sidecar("client"), None);
@@ -174,6 +177,9 @@ fn policies_that_cannot_work_are_rejected() {
         ("localityLbSetting: {distribute: [{from: eu, to: {eu: 90}}]}", "add up to 90"),
         ("localityLbSetting: {distribute: [{from: eu, to: {eu/*: 90, eu/a: 10}}]}", "overlap"),
         ("localityLbSetting: {distribute: [{from: '*/a', to: {eu: 100}}]}", "not a locality"),
+        ("localityLbSetting: {}, zoneAwareLbSetting: {}", "are mutually exclusive"),
+        ("zoneAwareLbSetting: {failover: [{from: eu, to: eu}]}", "two regions"),
+        ("zoneAwareLbSetting: {failoverPriority: [topology.kubernetes.io/zone]}", "already decides"),
         ("localityLbSetting: {failover: [{from: eu/a, to: eu/b}]}", "two regions"),
     ];
     let others = [

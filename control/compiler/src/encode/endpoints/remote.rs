@@ -140,7 +140,7 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     if serving.is_empty() {
         return;
     }
-    let setting = destination.policy.locality(&destination.snapshot.mesh_config);
+    let setting = destination.policy.locality(destination.host, &destination.snapshot.mesh_config);
     // Envoy identifies an endpoint by its address. A peer must not displace a local workload by advertising its
     // address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);

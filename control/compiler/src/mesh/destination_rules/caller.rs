@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::mesh::replicas::ZonePercents;
+
 /// A client proxy, reduced to the properties that destination rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent properties")]
@@ -9,6 +11,10 @@ pub(crate) struct Caller {
     pub(crate) namespace: String,
     /// Its locality, and the labels that some rule matches on.
     pub(crate) labels: BTreeMap<String, String>,
+    /// The group of its replicas. This field is set only while the mesh has zone-aware load balancing.
+    pub(crate) replica_group: Option<String>,
+    /// How those replicas are spread. It replaces `replica_group` when the caller is reduced for a zone-aware host.
+    pub(crate) replica_zones: ZonePercents,
     /// Whether the proxy gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways
     /// do.
     pub(crate) gets_keys: bool,

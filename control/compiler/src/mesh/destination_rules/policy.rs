@@ -12,8 +12,8 @@ use resources::{
         config_map::MeshConfig,
         destination_rule::{
             ClientTlsSettings, ConnectionPoolSettings, ConsistentHash, DestinationRule, LoadBalancerSettings,
-            LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget, SimpleLb, Subset,
-            TrafficPolicy, Tunnel,
+            LocalityLbSetting, LocalityPolicy, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget,
+            SimpleLb, Subset, TrafficPolicy, Tunnel,
         },
         health_check::HealthCheck,
         locality::LOCALITY_LABELS,
@@ -50,18 +50,16 @@ impl<'a> MergedRules<'a> {
     /// The properties of a client that `host` and these rules depend on. For most hosts there are none, so all proxies
     /// share their clusters.
     pub(crate) fn relevant(self, host: &Host, caller: &Caller, mesh: &MeshConfig) -> Caller {
-        let of_mesh = mesh.locality_lb_setting.iter();
         let has_policy = self
             .0
             .iter()
             .any(|stored| stored.spec::<DestinationRule>().is_none_or(|rule| rule.policies().next().is_some()));
         let mut relevant = Caller { secrets_dir: caller.secrets_dir.clone(), ..Caller::default() };
-        if has_policy || of_mesh.clone().any(|setting| !setting.distribute.is_empty()) {
+        let distributes = mesh.locality_lb_setting.iter().any(|setting| !setting.distribute.is_empty());
+        if has_policy || distributes || mesh.is_zone_aware() {
             let mut names = LOCALITY_LABELS.to_vec();
-            for setting in self.rules().flat_map(DestinationRule::localities) {
-                names.extend(setting.caller_labels().map(String::as_str));
-            }
-            names.extend(of_mesh.flat_map(LocalityLbSetting::caller_labels).map(String::as_str));
+            let compared = self.rules().flat_map(DestinationRule::caller_labels).chain(mesh.caller_labels());
+            names.extend(compared.map(String::as_str));
             relevant.labels.clone_from(&caller.labels);
             relevant.labels.retain(|name, _| names.contains(&name.as_str()));
         }
@@ -75,6 +73,11 @@ impl<'a> MergedRules<'a> {
         relevant.lacks_failure_percentage =
             caller.lacks_failure_percentage && detections.any(|one| one.failure_percentage_threshold > 0);
         relevant
+    }
+
+    /// Whether any cluster of the host may have zone-aware load balancing.
+    pub(crate) fn is_zone_aware(self, mesh: &MeshConfig) -> bool {
+        mesh.is_zone_aware() || self.rules().any(DestinationRule::is_zone_aware)
     }
 
     /// All subsets. Of several with the same name, the oldest wins.
@@ -108,12 +111,28 @@ impl<'a> MergedRules<'a> {
 }
 
 impl Policy {
-    /// The locality load balancing setting. Failover needs outlier detection or a health check.
-    pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
+    /// The locality load balancing of `host`. A rule comes first, then the Service's `trafficDistribution`, then the
+    /// mesh. Source: Istio's `GetEffectiveLbSetting`.
+    pub(crate) fn locality(&self, host: &Host, mesh: &MeshConfig) -> Option<LocalityPolicy> {
         let own = self.load_balancer.locality_lb_setting.as_ref();
-        let detects_failures = self.outlier_detection.is_some() || self.health_check.is_some();
+        let of_mesh =
+            mesh.zone_aware_lb_setting.as_ref().filter(|_| own.is_none() && host.topology().labels().is_empty());
+        if let Some(setting) = self.load_balancer.zone_aware_lb_setting.as_ref().or(of_mesh) {
+            return setting.is_enabled().then(|| LocalityPolicy::ZoneAware(setting.clone()));
+        }
         LocalityLbSetting::effective(own, mesh.locality_lb_setting.as_ref())
-            .filter(|setting| detects_failures || !setting.distribute.is_empty())
+            .filter(|setting| self.detects_failures() || !setting.distribute.is_empty())
+            .map(LocalityPolicy::Fixed)
+    }
+
+    /// Whether it has a locality setting of its own, which may be disabled.
+    pub(crate) fn has_locality_setting(&self) -> bool {
+        self.load_balancer.locality_lb_setting.is_some() || self.load_balancer.zone_aware_lb_setting.is_some()
+    }
+
+    /// Whether a proxy finds failed endpoints by itself. Otherwise it does not fail over to a lower priority.
+    pub(crate) fn detects_failures(&self) -> bool {
+        self.outlier_detection.is_some() || self.health_check.is_some()
     }
 
     /// Replaces the blocks that `over` sets for `port`.

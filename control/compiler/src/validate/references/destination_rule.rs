@@ -30,7 +30,7 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<StoredResource>, mesh: 
         let message = format!("this has no effect: the older {first} has a trafficPolicy for the same host");
         references.warn(id, "spec.trafficPolicy", message, "put all settings into one rule");
     }
-    if rule.localities().any(LocalityLbSetting::has_failover)
+    if rule.load_balancers().flat_map(|one| &one.locality_lb_setting).any(LocalityLbSetting::has_failover)
         && merged.iter().all(|(_, rule)| rule.outlier_detections().next().is_none())
         && mesh.destination_rules.health_checks(&host, owner, &id.namespace).is_empty()
     {

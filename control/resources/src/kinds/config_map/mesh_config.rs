@@ -27,7 +27,7 @@ use crate::{
     host::ROOT_NAMESPACE,
     kinds::{
         check::ResourceCheck,
-        destination_rule::{LocalityLbSetting, TcpKeepalive},
+        destination_rule::{LocalityLbSetting, TcpKeepalive, ZoneAwareLbSetting, caller_labels},
         label_selector::LabelSelector,
         sidecar::OutboundTrafficPolicy,
         virtual_service::{HttpRetry, retries as validate_retries},
@@ -100,6 +100,9 @@ message! {
         /// Locality load balancing, unless a `DestinationRule` overrides it. Default: locality failover for hosts with
         /// outlier detection or a `HealthCheck`.
         locality_lb_setting: Option<LocalityLbSetting>,
+        /// Zone-aware load balancing, unless a `DestinationRule` or a Service's `trafficDistribution` overrides it. It
+        /// replaces `localityLbSetting`, also if it is disabled. Default: off.
+        zone_aware_lb_setting: Option<ZoneAwareLbSetting>,
         /// TCP keepalive for connections to endpoints. A `DestinationRule` overrides it field by field.
         tcp_keepalive: Option<TcpKeepalive>,
         /// Whether HTTP/1.1 requests to Services are upgraded to HTTP/2, unless a `DestinationRule` overrides it.
@@ -186,6 +189,16 @@ message! {
 }
 
 impl MeshConfig {
+    /// The labels of a caller that a mesh-wide `failoverPriority` compares.
+    pub fn caller_labels(&self) -> impl Iterator<Item = &String> {
+        caller_labels(self.locality_lb_setting.as_ref(), self.zone_aware_lb_setting.as_ref())
+    }
+
+    /// Whether it enables zone-aware load balancing.
+    pub fn is_zone_aware(&self) -> bool {
+        self.zone_aware_lb_setting.as_ref().is_some_and(ZoneAwareLbSetting::is_enabled)
+    }
+
     /// Ignored settings.
     pub(crate) const UNSUPPORTED: &'static [Unsupported] = SETTINGS;
 

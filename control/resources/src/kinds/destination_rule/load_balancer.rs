@@ -1,6 +1,6 @@
 //! The fields of `loadBalancer`, and their validation.
 
-use super::LocalityLbSetting;
+use super::{LocalityLbSetting, ZoneAwareLbSetting};
 use crate::{
     document::{
         GoDuration,
@@ -24,6 +24,9 @@ message! {
         consistent_hash: Option<ConsistentHash>,
         /// Locality load balancing. Default: the `localityLbSetting` of the `MeshConfig`.
         locality_lb_setting: Option<LocalityLbSetting>,
+        /// Zone-aware load balancing. Mutually exclusive with `localityLbSetting`. Default: the `zoneAwareLbSetting` of
+        /// the `MeshConfig`.
+        zone_aware_lb_setting: Option<ZoneAwareLbSetting>,
         /// Slow start for new endpoints. Only for `ROUND_ROBIN` and `LEAST_REQUEST`. Default: off.
         warmup: Option<Warmup>,
         /// Deprecated form of `warmup.duration`.
@@ -142,6 +145,16 @@ impl LoadBalancerSettings {
         }
         if let Some(setting) = &self.locality_lb_setting {
             setting.validate(check, &format!("{field}.localityLbSetting"));
+        }
+        if let Some(setting) = &self.zone_aware_lb_setting {
+            if self.locality_lb_setting.is_some() {
+                check.error(
+                    field,
+                    "localityLbSetting and zoneAwareLbSetting are mutually exclusive",
+                    "keep one of them",
+                );
+            }
+            setting.validate(check, &format!("{field}.zoneAwareLbSetting"));
         }
         check.duration_or_zero(format_args!("{field}.warmupDurationSecs"), self.warmup_duration_secs);
         if let Some(warmup) = &self.warmup {

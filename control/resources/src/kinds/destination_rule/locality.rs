@@ -1,11 +1,15 @@
 //! Locality load balancing: its settings, and the distance from a client to an endpoint. Source: Istio's
-//! `LocalityLoadBalancerSetting`.
+//! `LocalityLoadBalancerSetting` and `ZoneAwareLoadBalancerSetting`.
 
 use std::collections::BTreeMap;
 
 use crate::{
     document::field::message,
-    kinds::{check::ResourceCheck, locality::Locality, workload_entry::WorkloadEntry},
+    kinds::{
+        check::ResourceCheck,
+        locality::{LOCALITY_LABELS, Locality},
+        workload_entry::WorkloadEntry,
+    },
 };
 
 type Labels = BTreeMap<String, String>;
@@ -49,6 +53,31 @@ message! {
     }
 }
 
+message! {
+    /// Zone-aware load balancing: as many requests stay in the client's zone as equal load on the endpoints allows.
+    /// Clients prefer their own region.
+    ZoneAwareLbSetting {
+        /// `false` disables all locality load balancing. Default: `true`.
+        enabled: Option<bool>,
+        /// The region to prefer when the client's own region has no healthy endpoints.
+        failover: Vec<LocalityFailover>,
+        /// Up to 20 label names, or `NAME=VALUE` pairs, as in `localityLbSetting`. They take precedence over the
+        /// region, and must not name a part of the locality.
+        failover_priority: Vec<String>,
+        /// With fewer ready endpoints in the client's region, the client uses them all alike. Default: 6.
+        min_cluster_size: Option<u32>,
+    }
+}
+
+/// The locality load balancing that is in effect for a cluster.
+#[derive(Clone, Debug)]
+pub enum LocalityPolicy {
+    /// Failover from the nearest locality, or a fixed distribution.
+    Fixed(LocalityLbSetting),
+    /// Failover from the nearest region, with shares for its zones.
+    ZoneAware(ZoneAwareLbSetting),
+}
+
 /// How far an endpoint is from its caller. Each distance that occurs becomes a priority, the smallest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Distance {
@@ -60,43 +89,64 @@ pub struct Distance {
     is_outside_failover_region: bool,
 }
 
-impl LocalityLbSetting {
-    /// The effective setting: that of the rule, else that of the mesh. `None` if it is disabled.
-    pub fn effective(rule: Option<&Self>, mesh: Option<&Self>) -> Option<Self> {
-        let is_enabled = [rule, mesh].into_iter().flatten().find_map(|setting| setting.enabled).unwrap_or(true);
-        is_enabled.then(|| rule.or(mesh).cloned().unwrap_or_default())
-    }
-
-    /// The labels of a caller that `failoverPriority` compares.
-    pub fn caller_labels(&self) -> impl Iterator<Item = &String> {
-        self.failover_priority.iter().filter(|label| !label.contains('='))
-    }
-
+impl LocalityPolicy {
     /// The weight of each locality pattern, if `distribute` has an entry for the caller.
     pub fn weights(&self, caller: &Labels) -> Option<&BTreeMap<String, u32>> {
+        let Self::Fixed(setting) = self else { return None };
         let own = Locality::of_labels(caller);
-        self.distribute.iter().find(|entry| own.is_in(&entry.from)).map(|entry| &entry.to)
+        setting.distribute.iter().find(|entry| own.is_in(&entry.from)).map(|entry| &entry.to)
     }
 
     /// How far `workload` is from a caller with these labels.
     pub fn distance(&self, caller: &Labels, workload: &WorkloadEntry) -> Distance {
+        let (failover, failover_priority, compared_parts) = match self {
+            Self::ZoneAware(setting) => (&setting.failover, &setting.failover_priority, 1),
+            Self::Fixed(LocalityLbSetting { distribute, failover, failover_priority, .. }) => {
+                let by_labels_only = !failover_priority.is_empty() && failover.is_empty();
+                let compared_parts = if by_labels_only || !distribute.is_empty() { 0 } else { LOCALITY_LABELS.len() };
+                (failover, failover_priority, compared_parts)
+            }
+        };
         let is_shared = |label: &&String| match label.split_once('=') {
             Some((name, value)) => workload.label(name) == value,
             None => workload.label(label) == caller.get(*label).map_or("", String::as_str),
         };
-        let labels = self.failover_priority.iter().skip_while(is_shared).count();
-        let Locality(own) = Locality::of_labels(caller);
+        let labels = failover_priority.iter().skip_while(is_shared).count();
+        let own = &Locality::of_labels(caller).0[..compared_parts];
         let Locality(other) = workload.locality();
-        let by_labels_only = !self.failover_priority.is_empty() && self.failover.is_empty();
-        if by_labels_only || !self.distribute.is_empty() || own == Locality::default().0 {
+        if own.iter().all(|part| part.is_empty()) {
             return Distance { labels, ..Distance::default() };
         }
-        let preferred = self.failover.iter().find(|failover| failover.from == own[0]);
+        let preferred = failover.iter().find(|failover| failover.from == own[0]);
         Distance {
             labels,
             parts: own.iter().zip(&other).skip_while(|(own, other)| own == other).count(),
             is_outside_failover_region: own[0] != other[0] && preferred.is_some_and(|failover| failover.to != other[0]),
         }
+    }
+}
+
+impl ZoneAwareLbSetting {
+    /// Whether `enabled` is true or unset.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled != Some(false)
+    }
+
+    /// Checks the setting at `field`.
+    pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str) {
+        check_failover(check, field, &self.failover, &self.failover_priority);
+        for label in self.failover_priority.iter().filter(|label| LOCALITY_LABELS.contains(&label.as_str())) {
+            let message = format!("zone-aware load balancing already decides by {label}");
+            check.error(format_args!("{field}.failoverPriority"), message, "remove that label");
+        }
+    }
+}
+
+impl LocalityLbSetting {
+    /// The effective setting: that of the rule, else that of the mesh. `None` if it is disabled.
+    pub fn effective(rule: Option<&Self>, mesh: Option<&Self>) -> Option<Self> {
+        let is_enabled = [rule, mesh].into_iter().flatten().find_map(|setting| setting.enabled).unwrap_or(true);
+        is_enabled.then(|| rule.or(mesh).cloned().unwrap_or_default())
     }
 
     /// Whether it specifies in which order endpoints fail over.
@@ -113,10 +163,7 @@ impl LocalityLbSetting {
                 "keep one of them",
             );
         }
-        if self.failover_priority.len() > PRIORITY_LABELS_MAX {
-            let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");
-            check.error(format_args!("{field}.failoverPriority"), message, "");
-        }
+        check_failover(check, field, &self.failover, &self.failover_priority);
         check_patterns(check, &format!("{field}.distribute"), self.distribute.iter().map(|entry| &entry.from));
         for (index, entry) in self.distribute.iter().enumerate() {
             let field = format!("{field}.distribute[{index}].to");
@@ -126,11 +173,28 @@ impl LocalityLbSetting {
                 check.error(field, format!("the weights add up to {sum}, not to 100"), "");
             }
         }
-        for (index, LocalityFailover { from, to }) in self.failover.iter().enumerate() {
-            if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
-                let suggestion = "failover between the zones of a region needs no setting";
-                check.error(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
-            }
+    }
+}
+
+/// The labels of a caller that the `failoverPriority` of either setting compares.
+pub(crate) fn caller_labels<'a>(
+    fixed: Option<&'a LocalityLbSetting>,
+    zone_aware: Option<&'a ZoneAwareLbSetting>,
+) -> impl Iterator<Item = &'a String> {
+    let of_fixed = fixed.into_iter().flat_map(|setting| &setting.failover_priority);
+    let of_zone_aware = zone_aware.into_iter().flat_map(|setting| &setting.failover_priority);
+    of_fixed.chain(of_zone_aware).filter(|label| !label.contains('='))
+}
+
+fn check_failover(check: &mut ResourceCheck, field: &str, failover: &[LocalityFailover], labels: &[String]) {
+    if labels.len() > PRIORITY_LABELS_MAX {
+        let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");
+        check.error(format_args!("{field}.failoverPriority"), message, "");
+    }
+    for (index, LocalityFailover { from, to }) in failover.iter().enumerate() {
+        if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
+            let suggestion = "failover between the zones of a region needs no setting";
+            check.error(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
         }
     }
 }

@@ -76,6 +76,9 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut ResourceCheck) {
     if let Some(setting) = &settings.locality_lb_setting {
         setting.validate(check, &field("localityLbSetting"));
     }
+    if let Some(setting) = &settings.zone_aware_lb_setting {
+        setting.validate(check, &field("zoneAwareLbSetting"));
+    }
     check.duration_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
     if settings.inbound_traffic_policy.as_ref().is_some_and(|policy| policy.mode == InboundTrafficMode::Passthrough) {
         let message = "PASSTHROUGH has no effect here: clients connect to the sidecar's own address";

@@ -40,7 +40,6 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     mesh(&["proxyHttpPort", "proxyInboundListenPort", "proxyListenPort"], FLAGS),
     mesh(&["serviceEntryVisibility"], "exportTo and defaultServiceExportTo control the visibility of a ServiceEntry"),
     mesh(&["serviceSettings"], "a mesh is one cluster, so every service is cluster-local"),
-    mesh(&["zoneAwareLbSetting"], "a proxy does not know the zones of the other clients: use localityLbSetting"),
     proxy(
         &["availabilityZone", "discoveryRefreshDelay", "envoyMetricsServiceAddress", "sds", "zipkinAddress"],
         DEPRECATED,
