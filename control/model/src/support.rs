@@ -75,6 +75,9 @@ pub enum Feature {
     /// The client rejects a host's certificate, a resumed session, a forged identity and a method in lower case by
     /// itself. Otherwise its listeners get filters and TLS settings that do.
     StrictDefaults,
+    /// A JWT requirement that is only the name of a provider. Otherwise that provider is the only entry in a list of
+    /// alternatives, which Envoy would reject as too short.
+    PlainJwtRequirement,
 }
 
 impl Client {
@@ -94,6 +97,7 @@ impl Client {
             | Feature::ScriptPorts
             | Feature::LimitDryRun
             | Feature::SelfSignedCertificate => &[BuiltIn],
+            Feature::PlainJwtRequirement => &[Envoy],
             Feature::PathRewrite | Feature::TlsDetection | Feature::Capture | Feature::Scripts => &[BuiltIn, Envoy],
             Feature::AuthorizationCache
             | Feature::LimitFilters

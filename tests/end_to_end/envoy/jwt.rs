@@ -132,6 +132,21 @@ async fn our_proxy_and_envoy_accept_the_same_jwts() {
     let names: Vec<_> = ours.1.iter().map(|line| line.split(':').next().unwrap()).collect();
     assert_eq!(names, ["x-payload", "x-team", "x-user"], "{ours:?}");
 
+    // Only the authentication can reject a request now. The optional rule's token does not replace the required one.
+    let allow_all =
+        "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: tried}, spec: {rules: [{}]}}";
+    mesh.apply_text("policy.yaml", allow_all).await;
+    let required = AUTHENTICATION.replace("    audiences:", "    presence: REQUIRED\n    audiences:");
+    mesh.apply_text("authentication.yaml", &required).await;
+    for (name, _, inbound) in &proxies {
+        let is_required = || async { (send(*inbound, None).await?.0 == 401).then_some(()) };
+        eventually(&format!("{name} requires a JWT"), is_required).await;
+        for token in ["bot", "forged"] {
+            assert_eq!(send(*inbound, tokens.get(token)).await.unwrap().0, 401, "{name}: {token}");
+        }
+        assert_eq!(seen(*inbound).await.unwrap(), ours, "{name}");
+    }
+
     let unreachable = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: users}, \
                        spec: {jwtRules: [{issuer: elsewhere, jwksUri: 'https://issuer.invalid/keys'}]}}";
     mesh.apply_text("authentication.yaml", unreachable).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::{FilterKind, JwtProvider, Listener, Traffic};
 use resources::kinds::{
     jwks_name,
-    request_authentication::{JwtRule, public_keys},
+    request_authentication::{JwtPresence, JwtRule, public_keys},
 };
 
 use super::protected;
@@ -49,6 +49,7 @@ fn provider(rule: &JwtRule, snapshot: &Snapshot, proxy: &Proxy) -> JwtProvider {
         payload_header: rule.output_payload_to_header.clone(),
         claim_headers: rule.output_claim_to_headers.iter().map(|to| (to.claim.clone(), to.header.clone())).collect(),
         space_delimited_claims: space_delimited.collect(),
+        is_required: rule.presence == JwtPresence::Required,
         reroutes: proxy.node_type == NodeType::Gateway,
     }
 }

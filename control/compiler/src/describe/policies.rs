@@ -127,6 +127,7 @@ fn of_filter(Filter { source, traffic: _, kind, closed }: &Filter) -> Option<Ste
                 dry_run(product.is_dry_run, format!("for {}{}", list(&product.hosts), rates.collect::<String>())),
             )
         }
+        FilterKind::Jwt(provider) if provider.is_required => ("JWT", format!("requires one of {}", provider.issuer)),
         FilterKind::Jwt(provider) => ("JWT", format!("verifies those of {}", provider.issuer)),
         FilterKind::Script(_) => ("Script", String::new()),
         FilterKind::BodyLimit { bytes, precedes_grpc_web: _ } => ("Body limit", format!("{bytes} bytes")),

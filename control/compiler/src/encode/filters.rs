@@ -125,7 +125,7 @@ impl Merged<'_> {
             return rate_limits::closed::encode(&self.limits, &self.products, place.level);
         }
         let mut encoded = authorization::encode(&self.policies, place);
-        encoded.extend(jwt::encode(&self.providers));
+        encoded.extend(jwt::encode(&self.providers, place.client));
         encoded.extend(rate_limits::encode(&self.limits));
         encoded.extend(api_products::encode(self.products));
         encoded.extend(header_operations::for_requests(&self.request_headers));

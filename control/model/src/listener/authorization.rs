@@ -132,6 +132,8 @@ pub struct JwtProvider {
     pub claim_headers: Vec<(String, String)>,
     /// The claims whose strings policies read as lists, split at spaces.
     pub space_delimited_claims: Vec<String>,
+    /// Whether a request without one of its JWTs is rejected.
+    pub is_required: bool,
     /// Whether a request with a JWT is routed again, because routes may match on its claims.
     pub reroutes: bool,
 }

@@ -46,7 +46,7 @@ pub enum FilterKind {
     RequestHeaders(HeaderOperations),
     /// Allows, denies or audits by rules, or asks a provider.
     Authorization(AccessPolicy),
-    /// Verifies the JWTs of one issuer. A request without a JWT passes.
+    /// Verifies the JWTs of one issuer.
     Jwt(Box<JwtProvider>),
     /// Denies every connection. Logs show this name as the rule.
     UndeclaredProtocol(&'static str),

@@ -1,6 +1,7 @@
 //! Istio's `RequestAuthentication`. Source: `security/v1beta1/request_authentication.proto` in istio/api.
 //!
-//! - The rules of all policies that apply to a workload are combined. A request without a JWT passes.
+//! - The rules of all policies that apply to a workload are combined. A request without a JWT passes, unless a rule
+//!   requires one.
 //! - `encode/filters/jwt.rs` turns them into Envoy's filter.
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
@@ -11,7 +12,10 @@ use super::{
     peer_authentication::MatchLabels,
     policy_scope::{PolicyTargetReference, Scope},
 };
-use crate::document::{Unsupported, field::message};
+use crate::document::{
+    Unsupported,
+    field::{enumeration, message},
+};
 
 /// Maximum number of rules in one policy. Istio's limit.
 const RULES_MAX: usize = 4096;
@@ -20,8 +24,9 @@ const URL_BYTES_MAX: usize = 2048;
 message! {
     /// Verifies the JSON Web Tokens (JWTs) of end users at workloads and gateways.
     ///
-    /// A request with an invalid JWT is rejected. A request without one passes: require a JWT with `requestPrincipals`
-    /// in an `AuthorizationPolicy`. The rules of all policies that apply to a workload are combined.
+    /// A request with an invalid JWT is rejected. A request without one passes, unless a rule has `presence: REQUIRED`
+    /// or an `AuthorizationPolicy` asks for `requestPrincipals`. The rules of all policies that apply to a workload are
+    /// combined.
     RequestAuthentication {
         /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
         /// whole mesh.
@@ -62,6 +67,19 @@ message! {
         forward_original_token: bool,
         /// Claims to split at spaces into lists, in addition to `scope` and `permission`.
         space_delimited_claims: Vec<String>,
+        /// Whether each request needs a JWT of this rule.
+        presence: JwtPresence,
+    }
+}
+
+enumeration! {
+    /// Whether a request needs the JWT of a rule.
+    JwtPresence {
+        /// A request without the JWT passes.
+        Optional = "OPTIONAL",
+        /// A request without the JWT gets status 401, even if it has the JWT of another rule. So does a request with
+        /// another issuer's JWT in a location of this rule. As in Istio, a CORS preflight request needs no JWT.
+        Required = "REQUIRED",
     }
 }
 

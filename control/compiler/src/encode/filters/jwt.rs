@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use model::{Source, StringMatch};
+use model::{Client, Feature, Source, StringMatch};
 use proto::{
     envoy::{
         config::{
@@ -34,26 +34,55 @@ pub(super) const NAME: &str = "envoy.filters.http.jwt_authn";
 /// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = "payload";
 
-/// The `jwt_authn` filter with all providers of a listener. `None` without any.
-pub(super) fn encode(providers: &[(&Source, &model::JwtProvider)]) -> Option<NamedFilter> {
-    // A proxy reads the source of a denial from the provider's name.
-    let named = providers.iter().enumerate().map(|(index, (source, rule))| {
-        let (namespace, name) = source.names();
-        (format!("rule-{index:04}-ns[{namespace}]-policy[{name}]"), provider(rule))
-    });
-    let providers: BTreeMap<_, _> = named.collect();
-    if providers.is_empty() {
-        return None;
+/// The `jwt_authn` filters for all providers of a listener.
+///
+/// Each required provider gets a filter that only checks its JWT. The last filter has all providers, and passes their
+/// claims on. Istio joins the requirements in one filter, by `requires_all`. A proxy of release 0.4.0 would reject that
+/// filter, and keep a listener that requires no JWT.
+pub(super) fn encode(providers: &[(&Source, &model::JwtProvider)], client: Client) -> Vec<NamedFilter> {
+    let mut filters = Vec::new();
+    let mut all = BTreeMap::new();
+    for (index, (source, rule)) in providers.iter().enumerate() {
+        // A proxy reads the source of a denial from the provider's name.
+        let (namespace, policy) = source.names();
+        let name = format!("rule-{index:04}-ns[{namespace}]-policy[{policy}]");
+        if rule.is_required {
+            filters.push(requiring(name.clone(), rule, client));
+        }
+        all.insert(name, provider(rule));
     }
-    // As in Istio, a request without a JWT passes. If it has one, one of the issuers must have signed it.
-    let requirement = |requires| JwtRequirement { requires_type: Some(requires) };
-    let issuers = providers.keys().map(|name| requirement(RequiresType::ProviderName(name.clone())));
-    let requirements = issuers.chain([requirement(RequiresType::AllowMissing(Empty {}))]).collect();
+    if !all.is_empty() {
+        // As in Istio, a request without a JWT passes. If it has one, one of the issuers must have signed it.
+        let issuers = all.keys().cloned().map(RequiresType::ProviderName);
+        let requires = any_of(issuers.chain([RequiresType::AllowMissing(Empty {})]));
+        filters.push(filter(all, requires));
+    }
+    filters
+}
+
+/// A filter that rejects a request without a valid JWT of `rule`. It leaves the JWT in the request, for later filters.
+fn requiring(name: String, rule: &model::JwtProvider, client: Client) -> NamedFilter {
+    let checking = JwtProvider {
+        forward: true,
+        forward_payload_header: String::new(),
+        claim_to_headers: Vec::new(),
+        clear_route_cache: false,
+        ..provider(rule)
+    };
+    let named = RequiresType::ProviderName(name.clone());
+    let requires = if client.has(Feature::PlainJwtRequirement) { named } else { any_of([named]) };
+    filter([(name, checking)].into(), requires)
+}
+
+fn any_of(alternatives: impl IntoIterator<Item = RequiresType>) -> RequiresType {
+    let requirements = alternatives.into_iter().map(|one| JwtRequirement { requires_type: Some(one) }).collect();
+    RequiresType::RequiresAny(JwtRequirementOrList { requirements })
+}
+
+fn filter(providers: BTreeMap<String, JwtProvider>, requires: RequiresType) -> NamedFilter {
     let rule = RequirementRule {
         r#match: Some(RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }),
-        requirement_type: Some(RequirementType::Requires(requirement(RequiresType::RequiresAny(
-            JwtRequirementOrList { requirements },
-        )))),
+        requirement_type: Some(RequirementType::Requires(JwtRequirement { requires_type: Some(requires) })),
     };
     let config = JwtAuthentication {
         providers: HashMap::from_iter(providers),
@@ -62,7 +91,7 @@ pub(super) fn encode(providers: &[(&Source, &model::JwtProvider)]) -> Option<Nam
         bypass_cors_preflight: true,
         ..Default::default()
     };
-    Some(NamedFilter::new(NAME, &config))
+    NamedFilter::new(NAME, &config)
 }
 
 fn provider(rule: &model::JwtProvider) -> JwtProvider {
