@@ -15,7 +15,7 @@ spec:
   parentRefs: [{name: ours}]
   hostnames: [shop.test]
   rules:
-  - {backendRefs: [{name: both, port: 80}], sessionPersistence: {sessionName: cart}}
+  - {backendRefs: [{name: both, port: 80}], sessionPersistence: {cookie: {name: cart}}}
   - {name: admin, matches: [{path: {value: /admin}}], backendRefs: [{name: v1, port: 80}]}
   - matches: [{path: {value: /orders}}]
     backendRefs: [{name: v1, port: 80}]

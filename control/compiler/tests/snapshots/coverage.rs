@@ -42,6 +42,8 @@ fn every_annotation_has_a_case() {
 
 fn is_exempt(kind: &str, field: &str) -> bool {
     match kind {
+        // Session persistence has one type in all kinds, which HTTPRoutes cover.
+        "GRPCRoute" | "RouteSettings" if field.contains("sessionPersistence.") => true,
         // All lists of filters have one type, which the rules of HTTPRoutes cover.
         "HTTPRoute" => field.contains("backendRefs.*.filters."),
         "GRPCRoute" => field.contains("filters."),

@@ -1,4 +1,4 @@
-//! The kinds of Kubernetes' Gateway API, standard channel, version 1.6.
+//! The kinds of Kubernetes' Gateway API, standard channel, version 1.7.
 //!
 //! Owns: their fields and their validation. The `compiler` crate attaches routes to listeners and Services.
 //!
@@ -42,7 +42,7 @@ pub use route::{AttachmentPoint, Route, Rule, SERVICES};
 pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};
 pub(crate) use route_kinds::{TcpRoute, TlsRoute, UdpRoute};
 pub use selector::{FromNamespaces, Namespaces};
-pub use session::{CookieLifetime, SessionPersistence, SessionType};
+pub use session::{SessionPersistence, SessionType};
 pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
 
 /// The API group of these kinds.

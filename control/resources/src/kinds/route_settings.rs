@@ -43,7 +43,7 @@ message! {
         /// never.
         idle_timeout: Option<GoDuration>,
         /// Sends all requests of a client to the same endpoint.
-        session_persistence: Option<SessionPersistence>,
+        session_persistence: Option<Box<SessionPersistence>>,
     }
 }
 

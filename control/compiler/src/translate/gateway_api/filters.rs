@@ -9,7 +9,7 @@ use model::{
 use resources::{
     Id,
     kinds::gateway_api::{
-        self as api, AttachmentPoint, CookieLifetime, Filter, Header, HeaderModifier, PathModifier, Scheme, SessionType,
+        self as api, AttachmentPoint, Filter, Header, HeaderModifier, PathModifier, Scheme, SessionType,
     },
 };
 
@@ -184,16 +184,12 @@ pub(crate) fn session_persistence(
     route: &str,
 ) -> Policy {
     let lifetime_seconds = spec.absolute_timeout.map_or(0, |timeout| timeout.0.as_secs().max(1));
-    let is_permanent = spec.cookie_config.lifetime_type == CookieLifetime::Permanent;
-    let max_age = if is_permanent { format!("; Max-Age={lifetime_seconds}") } else { String::new() };
-    let name = match spec.session_name.as_str() {
-        "" => format!("session-{:08x}", xds::xxhash(0, format!("{resource} {route}").as_bytes()) >> 32),
-        name => name.to_owned(),
-    };
+    let max_age = if spec.is_permanent() { format!("; Max-Age={lifetime_seconds}") } else { String::new() };
+    let generated = || format!("session-{:08x}", xds::xxhash(0, format!("{resource} {route}").as_bytes()) >> 32);
     let session = SessionPersistence {
-        name,
+        name: spec.name().map_or_else(generated, str::to_owned),
         is_header: spec.r#type == SessionType::Header,
-        cookie_attributes: format!("{max_age}; Path=/; HttpOnly"),
+        cookie_attributes: format!("{max_age}; Path={}; HttpOnly", spec.cookie_path()),
         lifetime_seconds,
     };
     Policy::new(owner.at("sessionPersistence"), PolicyKind::SessionPersistence(session))

@@ -114,7 +114,7 @@ impl HttpRule {
         Rule {
             timeouts: self.timeouts.clone(),
             retry: self.retry.as_ref(),
-            session_persistence: self.session_persistence.as_ref(),
+            session_persistence: self.session_persistence.as_deref(),
             ..rule
         }
     }
@@ -124,7 +124,7 @@ impl GrpcRule {
     fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
         let matches = self.matches.iter().map(Match::from).collect();
         let rule = Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace);
-        Rule { session_persistence: self.session_persistence.as_ref(), ..rule }
+        Rule { session_persistence: self.session_persistence.as_deref(), ..rule }
     }
 }
 

@@ -105,7 +105,7 @@ message! {
         /// The retry policy. Default: `defaultHttpRetryPolicy` of the `MeshConfig`.
         retry: Option<Retry>,
         /// Sends all requests of a client to the same endpoint.
-        session_persistence: Option<SessionPersistence>,
+        session_persistence: Option<Box<SessionPersistence>>,
     }
 }
 
@@ -122,7 +122,7 @@ message! {
         /// `UNAVAILABLE`.
         backend_refs: Vec<HttpBackendRef>,
         /// Sends all requests of a client to the same endpoint.
-        session_persistence: Option<SessionPersistence>,
+        session_persistence: Option<Box<SessionPersistence>>,
     }
 }
 

@@ -1,4 +1,7 @@
 //! Session persistence. Source: GEP-1619, in the experimental channel.
+//!
+//! Gateway API 1.7 has replaced `sessionName` and `cookieConfig` by `cookie` and `header`. A resource is stored as it
+//! was written, and only the methods here know both spellings.
 
 use crate::{
     document::{
@@ -8,11 +11,13 @@ use crate::{
     kinds::check::ResourceCheck,
 };
 
+const PATH_BYTES_MAX: usize = 1024;
+
 message! {
     /// Sends all requests of a client to the endpoint that got its first one, while that endpoint is healthy. It takes
     /// precedence over the weights of backends. Only the built-in proxy does this.
     SessionPersistence {
-        /// The name of the cookie or the header. Default: a name that differs for each rule.
+        /// How Gateway API 1.6 spells `cookie.name` and `header.name`.
         session_name: String,
         /// How long a session lasts. Default: for ever.
         absolute_timeout: Option<GoDuration>,
@@ -20,15 +25,39 @@ message! {
         idle_timeout: Option<GoDuration>,
         /// What carries the session.
         r#type: SessionType,
-        /// The settings of the cookie.
+        /// The settings for the type `Cookie`.
+        cookie: SessionCookie,
+        /// The settings for the type `Header`.
+        header: SessionHeader,
+        /// How Gateway API 1.6 spells `cookie`.
         cookie_config: CookieConfig,
+    }
+}
+
+message! {
+    /// The cookie that carries a session.
+    SessionCookie {
+        /// The name of the cookie. Default: a name that differs for each rule.
+        name: String,
+        /// The cookie's attribute `Path`, of at most 1,024 bytes. Default: `/`.
+        path: String,
+        /// How long a browser keeps the cookie.
+        lifetime_type: CookieLifetime,
+    }
+}
+
+message! {
+    /// The header that carries a session.
+    SessionHeader {
+        /// The name of the header. Default: a name that differs for each rule.
+        name: String,
     }
 }
 
 enumeration! {
     /// What carries a session.
     SessionType {
-        /// A cookie for the whole host.
+        /// A cookie.
         Cookie = "Cookie",
         /// A header of the first response, which the client copies into its requests.
         Header = "Header",
@@ -36,7 +65,7 @@ enumeration! {
 }
 
 message! {
-    /// The settings of a session's cookie.
+    /// The settings of a session's cookie, in Gateway API 1.6.
     CookieConfig {
         /// How long a browser keeps the cookie.
         lifetime_type: CookieLifetime,
@@ -54,15 +83,81 @@ enumeration! {
 }
 
 impl SessionPersistence {
+    /// The name of the cookie or the header. `None` if the resource leaves the name to the mesh.
+    pub fn name(&self) -> Option<&str> {
+        self.names().next().map(|(_, name)| name)
+    }
+
+    /// The cookie's attribute `Path`.
+    pub fn cookie_path(&self) -> &str {
+        if self.cookie.path.is_empty() { "/" } else { &self.cookie.path }
+    }
+
+    /// Whether a browser keeps the cookie after it closes.
+    pub fn is_permanent(&self) -> bool {
+        [self.cookie.lifetime_type, self.cookie_config.lifetime_type].contains(&CookieLifetime::Permanent)
+    }
+
+    /// The names that are set, each after its field.
+    fn names(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = [
+            ("cookie.name", &*self.cookie.name),
+            ("header.name", &self.header.name),
+            ("sessionName", &self.session_name),
+        ];
+        all.into_iter().filter(|(_, name)| !name.is_empty())
+    }
+
     pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str) {
-        if !self.session_name.is_empty() {
-            check.header_name(format_args!("{field}.sessionName"), &self.session_name);
+        for (of_name, name) in self.names() {
+            check.header_name(format_args!("{field}.{of_name}"), name);
+        }
+        let has_cookie = self.cookie != SessionCookie::default();
+        let has_header = self.header != SessionHeader::default();
+        let is_header = self.r#type == SessionType::Header;
+        if (has_cookie && is_header) || (has_header && !is_header) {
+            check.error(field, "cookie needs the type Cookie, and header the type Header", "");
+        } else if self.names().count() > 1 {
+            check.error(format_args!("{field}.sessionName"), "the session has another name already", "remove this one");
+        }
+        // A semicolon would start another attribute of the cookie.
+        let path = self.cookie_path();
+        let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b';');
+        if !path.starts_with('/') || !is_plain || path.len() > PATH_BYTES_MAX {
+            let message = format!("this is not a path of at most {PATH_BYTES_MAX} bytes without a semicolon");
+            check.error(format_args!("{field}.cookie.path"), message, "");
         }
         if self.idle_timeout.is_some() {
             check.warn(format_args!("{field}.idleTimeout"), "this has no effect", "use absoluteTimeout");
         }
-        if self.cookie_config.lifetime_type == CookieLifetime::Permanent && self.absolute_timeout.is_none() {
+        if self.is_permanent() && self.absolute_timeout.is_none() {
             check.error(field, "a permanent cookie needs absoluteTimeout", "");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::error_fields;
+
+    #[test]
+    fn both_spellings_are_validated() {
+        for (session, expected) in [
+            ("cookie: {name: cart, path: /shop, lifetimeType: Permanent}, absoluteTimeout: 1h", None),
+            ("type: Header, header: {name: x-session}", None),
+            ("sessionName: cart, cookie: {path: /}", None),
+            ("cookie: {lifetimeType: Permanent}", Some("")),
+            ("cookieConfig: {lifetimeType: Permanent}", Some("")),
+            ("header: {name: x-session}", Some("")),
+            ("type: Header, cookie: {name: cart}", Some("")),
+            ("sessionName: cart, cookie: {name: basket}", Some(".sessionName")),
+            ("cookie: {name: a b}", Some(".cookie.name")),
+            ("cookie: {path: '/;Domain=example.com'}", Some(".cookie.path")),
+            ("cookie: {path: shop}", Some(".cookie.path")),
+        ] {
+            let found = error_fields("HTTPRoute", &format!("{{rules: [{{sessionPersistence: {{{session}}}}}]}}"));
+            let expected = expected.map(|field| format!("spec.rules[0].sessionPersistence{field}"));
+            assert_eq!(found, Vec::from_iter(expected), "{session}");
         }
     }
 }
