@@ -26,7 +26,12 @@ pub(crate) fn server_tls(source: Source, settings: &ServerTlsSettings, context: 
     };
     let own_suites = Some(CIPHER_SUITES.supported(&settings.cipher_suites)).filter(|suites| !suites.is_empty());
     let cipher_suites = own_suites.unwrap_or_else(|| CIPHER_SUITES.supported(&defaults.cipher_suites));
-    ServerTls { source, mode, version_min, version_max, cipher_suites, curves: CURVES.supported(&defaults.ecdh_curves) }
+    // A server must not change the curves or the protocols of mesh mTLS, on which other proxies rely.
+    let is_edge = matches!(mode, TlsMode::Edge { .. });
+    let own_curves = Some(CURVES.supported(&settings.ecdh_curves)).filter(|curves| is_edge && !curves.is_empty());
+    let curves = own_curves.unwrap_or_else(|| CURVES.supported(&defaults.ecdh_curves));
+    let alpn = if is_edge { settings.alpn_protocols.clone() } else { Vec::new() };
+    ServerTls { source, mode, version_min, version_max, cipher_suites, curves, alpn }
 }
 
 /// Without a list of names, a client needs a certificate of the mesh's trust domain, or of an external CA.

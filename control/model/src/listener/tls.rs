@@ -17,6 +17,8 @@ pub struct ServerTls {
     pub cipher_suites: Vec<String>,
     /// The key exchange groups. Without any, the proxy's defaults apply.
     pub curves: Vec<String>,
+    /// The ALPN protocols, the preferred one first. Without any, a chain for HTTP accepts both of its versions.
+    pub alpn: Vec<String>,
 }
 
 /// A version of TLS.

@@ -31,6 +31,10 @@ requests:
 - gateway:7443 GET https://old.tls.test/ => 200 tls:1.2
 - gateway:7443 GET https://old.tls.test/ tls:1.3 => closed
 - gateway:7443 GET https://old.tls.test/ cipher:AES_128 => closed
+- gateway:7443 GET https://narrow.tls.test/ http:2 => 200
+- gateway:7443 GET https://narrow.tls.test/ http:2 curve:X25519 => closed
+- request: gateway:7443 GET https://narrow.tls.test/ => closed
+  difference: If the client offers none of the server's ALPN protocols, Envoy continues without one.
 - gateway:7443 GET https://both.tls.test/ sni:rsa.test => 200 cert:rsa
 - gateway:7443 GET https://both.tls.test/ => 200 cert:shop
 - request: gateway:7443 GET https://both.tls.test/ tls:1.2 cipher:ECDHE_RSA => 200 cert:rsa
@@ -98,6 +102,10 @@ spec:
     bind: 127.0.0.1
     hosts: [new.tls.test]
     tls: {mode: SIMPLE, credentialName: tls-shop, minProtocolVersion: TLSV1_3}
+  - port: {number: {port:7443}, protocol: HTTPS}
+    bind: 127.0.0.1
+    hosts: [narrow.tls.test]
+    tls: {mode: SIMPLE, credentialName: tls-shop, alpnProtocols: [h2], ecdhCurves: [P-256]}
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1
     hosts: [old.tls.test]

@@ -222,7 +222,7 @@ const SERVER_TLS: &[Row] = &[
     tenants(Own, "insecureSkipVerify", "backends would get the subject of a certificate that no CA has verified")
         .protection(),
     shared("subjectAltNames verifyCertificateSpki verifyCertificateHash"),
-    shared("minProtocolVersion maxProtocolVersion cipherSuites"),
+    shared("minProtocolVersion maxProtocolVersion cipherSuites ecdhCurves alpnProtocols"),
     tenants(Own, "mode", "clients could connect to the Services of other namespaces")
         .unless(OneOf("PASSTHROUGH SIMPLE MUTUAL OPTIONAL_MUTUAL ISTIO_MUTUAL"))
         .protection(),
@@ -326,7 +326,10 @@ const EXTERNAL_AUTH: &[Row] = &[
     within("backendRef", BACKEND),
 ];
 
-const SESSION: &[Row] = &[shared("sessionName absoluteTimeout idleTimeout type cookieConfig.lifetimeType")];
+const SESSION: &[Row] = &[
+    shared("sessionName absoluteTimeout idleTimeout type cookieConfig.lifetimeType"),
+    shared("cookie.name cookie.path cookie.lifetimeType header.name"),
+];
 
 // Ingress.
 

@@ -32,9 +32,10 @@ use crate::{
     proxy::Proxy,
 };
 
-/// The transport socket of a filter chain. A chain for HTTP offers its versions by ALPN.
+/// The transport socket of a filter chain. By default, a chain for HTTP offers its versions by ALPN.
 pub(in crate::encode) fn downstream(tls: &ServerTls, is_http: bool, proxy: &Proxy) -> TransportSocket {
-    let alpn = if is_http { vec!["h2".to_owned(), "http/1.1".to_owned()] } else { Vec::new() };
+    let alpn =
+        if is_http && tls.alpn.is_empty() { vec!["h2".to_owned(), "http/1.1".to_owned()] } else { tls.alpn.clone() };
     let needs_hardening = !proxy.client.has(Feature::StrictDefaults);
     let (common, requires_certificate) = match &tls.mode {
         TlsMode::Mesh(clients) => {

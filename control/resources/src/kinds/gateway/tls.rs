@@ -5,12 +5,19 @@ use types::is_dns_name;
 
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::ResourceCheck, config_map::CIPHER_SUITES},
+    kinds::{
+        check::ResourceCheck,
+        config_map::{CIPHER_SUITES, CURVES},
+        gateway_api::items,
+    },
 };
 
 /// A server presents one certificate for each type of key: RSA and ECDSA.
 const CERTIFICATES_MAX: usize = 2;
 const SHA256_BYTES: usize = 32;
+const ALPN_PROTOCOLS_MAX: usize = 16;
+/// The longest name of an ALPN protocol. Source: RFC 7301.
+const ALPN_BYTES_MAX: usize = 255;
 
 message! {
     /// TLS settings of a gateway server. Secrets are in the namespace of the gateway proxy, and take precedence over
@@ -53,6 +60,13 @@ message! {
         /// Cipher suites for TLS 1.2, by their OpenSSL or IANA names. Default: those of `tlsDefaults`, else the ECDHE
         /// suites with AES-GCM or ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
+        /// Key exchange groups, from `P-256`, `P-384`, `X25519` and `X25519MLKEM768`. Not for `ISTIO_MUTUAL`. Default:
+        /// those of `tlsDefaults`, else the proxy's own.
+        ecdh_curves: Vec<String>,
+        /// At most 16 protocols that the server accepts by ALPN, the preferred one first. Not for `ISTIO_MUTUAL`. The
+        /// built-in proxy fails the handshake of a client that offers only other protocols. Default: `h2` and
+        /// `http/1.1` for HTTPS, else none.
+        alpn_protocols: Vec<String>,
     }
 }
 
@@ -172,7 +186,21 @@ impl ServerTlsSettings {
         self.check_clients(check, field);
         self.check_versions(check, field);
         CIPHER_SUITES.validate(check, &format!("{field}.cipherSuites"), &self.cipher_suites);
+        CURVES.validate(check, &format!("{field}.ecdhCurves"), &self.ecdh_curves);
+        self.check_alpn(check, field);
         self.warn_of_unused(check, field);
+    }
+
+    fn check_alpn(&self, check: &mut ResourceCheck, field: &str) {
+        let list = format!("{field}.alpnProtocols");
+        for (field, protocol) in items(check, list, &self.alpn_protocols, 0..=ALPN_PROTOCOLS_MAX) {
+            // Envoy would split a name at its commas.
+            if !(1..=ALPN_BYTES_MAX).contains(&protocol.len()) || protocol.contains(',') {
+                check.error(field, format!("a protocol must have 1 to {ALPN_BYTES_MAX} bytes, and no comma"), "");
+            } else if protocol.starts_with("meshstore-") {
+                check.error(field, "this prefix is reserved for the protocols between the mesh's proxies", "");
+            }
+        }
     }
 
     fn check_certificates(&self, check: &mut ResourceCheck, field: &str) {
@@ -273,6 +301,8 @@ impl ServerTlsSettings {
             ("minProtocolVersion", self.min_protocol_version != TlsProtocol::Auto, terminates_tls),
             ("maxProtocolVersion", self.max_protocol_version != TlsProtocol::Auto, terminates_tls),
             ("cipherSuites", !self.cipher_suites.is_empty(), terminates_tls),
+            ("ecdhCurves", !self.ecdh_curves.is_empty(), self.has_certificate()),
+            ("alpnProtocols", !self.alpn_protocols.is_empty(), self.has_certificate()),
         ] {
             if is_set && !is_used {
                 let suggestion = "remove it, or set mode: MUTUAL";
@@ -297,6 +327,10 @@ mod tests {
             ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
             ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),
+            ("mode: SIMPLE, credentialName: a, alpnProtocols: [http/1.1, mqtt], ecdhCurves: [X25519]", ""),
+            ("mode: SIMPLE, credentialName: a, alpnProtocols: ['h2,http/1.1']", "no comma"),
+            ("mode: SIMPLE, credentialName: a, alpnProtocols: ['']", "1 to 255 bytes"),
+            ("mode: SIMPLE, credentialName: a, alpnProtocols: [meshstore-multiplexed-http1/1]", "reserved"),
             ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "uses TLS 1.3"),
         ] {
             let text = format!(

@@ -7,7 +7,7 @@ spec:
   servers:
   - port: {name: shop, number: 8443, protocol: HTTPS}
     hosts: [shop.test, '*.shop.test']
-    tls: {mode: SIMPLE, credentialName: shop-tls, minProtocolVersion: TLSV1_3}
+    tls: {mode: SIMPLE, credentialName: shop-tls, minProtocolVersion: TLSV1_3, alpnProtocols: [http/1.1], ecdhCurves: [X25519]}
   - port: {name: admin, number: 8443, protocol: HTTPS}
     hosts: [admin.shop.test]
     tls: {mode: MUTUAL, credentialName: shop-tls, subjectAltNames: [ann@shop.test]}
