@@ -169,11 +169,11 @@ message! {
 }
 
 message! {
-    /// A retry policy, from the Gateway API's experimental channel. Connection failures and resets are always retried.
+    /// A retry policy. Connection failures and resets are always retried.
     Retry {
         /// HTTP statuses from 400 to 599 that are retried too.
         codes: Vec<u32>,
-        /// Maximum number of retries after the first attempt; 0 disables retries. Default: 2.
+        /// Maximum number of retries after the first attempt; 0 disables retries. Default: 1.
         attempts: Option<u32>,
         /// The base interval of the exponential backoff. Default: `25ms`.
         backoff: Option<GoDuration>,
