@@ -4,7 +4,8 @@
 //! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its
 //!   requests.
 //! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
-//!   rule's position.
+//!   rule's position. A route's wildcard counts as written, even if the listener's hostname narrows it. A route without
+//!   hostnames has the listener's.
 //! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
 
 use std::{
@@ -85,22 +86,30 @@ pub(super) fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Lis
     Translation { resolver, route, attachment_point, hosts, scheme, port: listener.port }.routes()
 }
 
-/// Where the connections of a listener go, by SNI. The oldest route of a name wins.
+/// Where the connections of a listener go, by SNI. The route with the most specific hostname wins, then the oldest.
 fn chains_by_name(
     port: GatewayPort<'_>,
     listener: &Listener<'_>,
     listeners: &[Listener<'_>],
 ) -> BTreeMap<String, FilterChain> {
     let resolver = port.gateways.resolver();
-    let attached = resolver.routes_of_listener(listener.owner, listener.spec).into_iter();
-    let mut names = BTreeMap::new();
-    for route in attached.flat_map(|route| translate(resolver, route, listener).tcp) {
+    let own = listener.spec.hostname();
+    let mut routes = Vec::new();
+    for route in resolver.routes_of_listener(listener.owner, listener.spec) {
+        let hostname = route.hostname_for(own).unwrap_or(own);
+        routes.extend(translate(resolver, route, listener).tcp.into_iter().map(|translated| (hostname, translated)));
+    }
+    // Only the listener's own name can be narrowed from a wildcard. All routes for another name spell that name alike.
+    let candidates = routes.iter().filter(|(_, route)| route.hosts.iter().any(|host| host == own));
+    let best = candidates.min_by(|(left, _), (right, _)| more_specific(left, right));
+    let unrouted = || FilterChain::new(source_of_listener(listener), ChainAction::to_cluster(BLACK_HOLE_CLUSTER));
+    let mut names =
+        BTreeMap::from([(own.to_owned(), best.map_or_else(unrouted, |(_, route)| forwarding(route.clone())))]);
+    for (_, route) in &routes {
         for host in route.hosts.iter().filter(|host| owns_host(listener, listeners, host)) {
             names.entry(host.clone()).or_insert_with(|| forwarding(route.clone()));
         }
     }
-    let unrouted = || FilterChain::new(source_of_listener(listener), ChainAction::to_cluster(BLACK_HOLE_CLUSTER));
-    names.entry(listener.spec.hostname().to_owned()).or_insert_with(unrouted);
     names
 }
 

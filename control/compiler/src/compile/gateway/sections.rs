@@ -7,7 +7,11 @@ use std::{
 };
 
 use model::{CompiledRoute, CompiledRoutes, RouteTable};
-use resources::{Id, StoredResource, kinds::gateway_api::ListenerSpec};
+use resources::{
+    Id, StoredResource,
+    kinds::gateway_api::{ListenerSpec, Route},
+    more_specific,
+};
 
 use super::{ExportScope, domains::Domains};
 use crate::{
@@ -33,12 +37,38 @@ pub(super) enum Section {
     Listener(Box<ListenerSpec>),
 }
 
+impl Section {
+    /// How the section's hostname narrows a wildcard of the route `stored`, if it does.
+    pub(super) fn narrowing(&self, stored: &StoredResource) -> Option<Box<Narrowing>> {
+        let Self::Listener(listener) = self else { return None };
+        let host = listener.hostname();
+        let wildcard = Route::of(stored)?.hostname_for(host).filter(|own| *own != host)?;
+        Some(Box::new(Narrowing { host: host.to_owned(), wildcard: wildcard.to_owned() }))
+    }
+}
+
+/// A route has the hostname of its listener only through a wider wildcard. The Gateway API ranks the route by that
+/// wildcard.
+#[derive(Debug)]
+pub(super) struct Narrowing {
+    host: String,
+    wildcard: String,
+}
+
 /// What one resource adds to a section. Each of the hosts gets all of the routes.
 #[derive(Debug, Default)]
 pub(super) struct ResourceRoutes {
     /// The hosts, without duplicates.
     pub(super) hosts: model::Hosts,
     pub(super) routes: Box<[(Rank, Arc<CompiledRoute>)]>,
+    pub(super) narrowing: Option<Box<Narrowing>>,
+}
+
+impl ResourceRoutes {
+    /// The resource's own hostname for one of its `hosts`.
+    fn hostname_for<'a>(&'a self, host: &'a str) -> &'a str {
+        self.narrowing.as_ref().filter(|one| one.host == host).map_or(host, |one| &one.wildcard)
+    }
 }
 
 /// The routes of all resources for one host.
@@ -99,7 +129,7 @@ impl SectionRoutes {
             if resources.is_empty() {
                 self.hosts.remove(&host);
             } else {
-                self.hosts.insert(host.clone(), Arc::new(HostRoutes { merged: merged(&resources), resources }));
+                self.hosts.insert(host.clone(), Arc::new(HostRoutes { merged: merged(&host, &resources), resources }));
             }
             host
         };
@@ -120,7 +150,7 @@ pub(super) fn merged_hosts(sections: &[SectionRoutes], domains: &Domains) -> Rou
         }
         let mut resources: Vec<_> = same_host.iter().flat_map(|(_, routes)| &routes.resources).cloned().collect();
         resources.sort_by(|(left, _), (right, _)| left.cmp(right));
-        merged(&resources)
+        merged(same_host[0].0, &resources)
     };
     let mut table = RouteTable::default();
     for same_host in hosts.chunk_by(|(left, _), (right, _)| left == right) {
@@ -129,9 +159,16 @@ pub(super) fn merged_hosts(sections: &[SectionRoutes], domains: &Domains) -> Rou
     table
 }
 
-/// The routes of several resources by their rank. Routes of equal rank keep their order.
-fn merged(resources: &[(ByAge, Arc<ResourceRoutes>)]) -> CompiledRoutes {
-    let mut routes: Vec<_> = resources.iter().flat_map(|(_, resource)| &resource.routes).collect();
-    routes.sort_by_key(|(rank, _)| *rank);
-    routes.into_iter().map(|(_, route)| route.clone()).collect()
+/// The routes of several resources for `host`: by the resources' own hostnames, then by rank. Routes that tie keep
+/// their order.
+fn merged(host: &str, resources: &[(ByAge, Arc<ResourceRoutes>)]) -> CompiledRoutes {
+    let mut routes = Vec::new();
+    for (_, resource) in resources {
+        let hostname = resource.hostname_for(host);
+        routes.extend(resource.routes.iter().map(|(rank, route)| (hostname, rank, route)));
+    }
+    routes.sort_by(|(left, left_rank, _), (right, right_rank, _)| {
+        more_specific(left, right).then(left_rank.cmp(right_rank))
+    });
+    routes.into_iter().map(|(.., route)| route.clone()).collect()
 }

@@ -157,18 +157,19 @@ impl TableParts<'_> {
             Some(ResourceRoutes {
                 hosts,
                 routes: ranks.into_iter().zip(self.compile(routes).iter().cloned()).collect(),
+                narrowing: section.narrowing(stored),
             })
         };
         let mut built = built.borrow_mut();
         let sections = built.sections.entry(parent.clone()).or_default();
-        let index = sections.iter().position(|(known, _)| *known == section).unwrap_or_else(|| {
-            let last = earlier.sections.get(parent).and_then(|all| all.iter().find(|(known, _)| *known == section));
-            let mut routes = last.map_or_default(|(_, (routes, _))| routes.clone());
-            let changed = routes.update(gateways.compiled, parent, compile);
-            sections.push((section, (routes, changed)));
-            sections.len() - 1
-        });
-        self.using(&sections[index].1)
+        if let Some((_, updated)) = sections.iter().find(|(known, _)| *known == section) {
+            return self.using(updated);
+        }
+        let last = earlier.sections.get(parent).and_then(|all| all.iter().find(|(known, _)| *known == section));
+        let mut routes = last.map_or_default(|(_, (routes, _))| routes.clone());
+        let changed = routes.update(gateways.compiled, parent, compile);
+        let (_, updated) = sections.push_mut((section, (routes, changed)));
+        self.using(updated)
     }
 
     /// The routes of the Ingresses at a port. `update` advances them, and returns the domains that have changed.

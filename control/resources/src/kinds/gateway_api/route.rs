@@ -10,7 +10,7 @@ use super::{
     route_kinds::{GrpcRule, HttpBackendRef, HttpRule, L4Rule, ParentRef, Retry, Timeouts},
 };
 use crate::{
-    host::intersection,
+    host::{covers, intersection, more_specific},
     kinds::{
         Kind, Spec,
         check::{ADDED_BYTES_MAX, AddedBytes, ResourceCheck},
@@ -254,6 +254,12 @@ impl<'a> Route<'a> {
             return vec![listener.hostname()];
         }
         self.hostnames.iter().filter_map(|own| intersection(own, listener.hostname())).collect()
+    }
+
+    /// The most specific of its hostnames that covers `host`. `None` if it has no such hostname.
+    pub fn hostname_for(self, host: &str) -> Option<&'a str> {
+        let covering = self.hostnames.iter().map(String::as_str).filter(|own| covers(own, host));
+        covering.min_by(|left, right| more_specific(left, right))
     }
 
     /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.
