@@ -274,6 +274,14 @@ pub fn fold_header_name(name: &str) -> Cow<'_, str> {
     name.chars().map(|one| if one.is_ascii_alphanumeric() { one.to_ascii_lowercase() } else { '-' }).collect()
 }
 
+/// Whether a request header controls the message's framing, its connection or its destination. An authorization service
+/// that set such a header could smuggle a request. Source: `allowedResponseHeaders` in Gateway API 1.7.1.
+pub fn is_control_header(name: &str) -> bool {
+    const NAMES: &str = ":authority authority connection content-length expect host http2-settings keep-alive \
+        proxy-authenticate proxy-authorization proxy-connection te trailer transfer-encoding upgrade";
+    NAMES.split(' ').any(|one| one.eq_ignore_ascii_case(name))
+}
+
 /// Whether an attribute is `request.headers[NAME]` for one of the [`API_HEADERS`].
 pub fn is_api_header(attribute: &str) -> bool {
     let name = attribute.strip_prefix("request.headers[").and_then(|rest| rest.strip_suffix(']'));

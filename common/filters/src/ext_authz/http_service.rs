@@ -15,6 +15,7 @@ use proto::envoy::{
     service::auth::v3::attribute_context::HttpRequest,
     r#type::matcher::v3::ListStringMatcher,
 };
+use types::names::is_control_header;
 
 use super::{
     AuthzCluster, AuthzError, AuthzResponse, BufferedBody,
@@ -33,8 +34,8 @@ use crate::{
 pub(super) const ALWAYS_ALLOWED: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
 /// Lists, in a check response, the headers to remove from the request.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
-/// The headers that describe the check response itself, or would change where the request goes.
-const OF_CHECK_RESPONSE: [&str; 6] = ["content-encoding", "content-length", "content-type", "date", "host", "server"];
+/// The headers that describe the check response itself.
+const OF_CHECK_RESPONSE: [&str; 4] = ["content-encoding", "content-type", "date", "server"];
 
 #[derive(Debug)]
 pub(super) struct HttpService {
@@ -161,7 +162,8 @@ impl HttpService {
                 mutations.remove(name.as_str())?;
             }
         }
-        for (name, value) in &headers {
+        // A pattern such as `content-*` matches control headers too, which no validation of a list can find.
+        for (name, value) in headers.iter().filter(|(name, _)| !is_control_header(name.as_str())) {
             let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
             let add = HeaderAppendAction::AppendIfExistsOrAdd;
             if any_matches(&self.to_upstream, name)
@@ -196,15 +198,34 @@ mod tests {
 
     use super::*;
 
+    fn service() -> HttpService {
+        let server =
+            HttpUri { http_upstream_type: Some(HttpUpstreamType::Cluster("a".to_owned())), ..HttpUri::default() };
+        HttpService::compile(WireService { server_uri: Some(server), ..WireService::default() }).unwrap().0
+    }
+
+    #[test]
+    fn no_list_lets_a_service_set_a_control_header() {
+        let names = ["host", "content-length", "upgrade", "expect", "content-language"];
+        let headers: HeaderMap = names.map(|name| (HeaderName::from_static(name), 1.into())).into_iter().collect();
+        let to_upstream = ["host", "content-*", "upgrade", "*t"].map(StringMatcher::of_header_names).into();
+        for service in [HttpService { to_upstream, ..service() }, HttpService { copies_all_headers: true, ..service() }]
+        {
+            let response = AuthzResponse { headers: headers.clone(), ..AuthzResponse::default() };
+            let Ok(CheckResult::Allowed(mutations)) = service.check_result(response) else { panic!("denied") };
+            let mut head = RequestHead::default();
+            mutations.apply(&mut head).unwrap();
+            let copied: Vec<_> = names.into_iter().filter(|name| head.headers.contains(*name)).collect();
+            assert_eq!(copied, ["content-language"]);
+        }
+    }
+
     #[test]
     fn a_route_forwards_no_credential_that_its_service_should_have_set() {
         for (named, is_of_route, is_kept) in
             [("Authorization", true, false), ("auth*", true, true), ("authorization", false, true)]
         {
-            let server =
-                HttpUri { http_upstream_type: Some(HttpUpstreamType::Cluster("a".to_owned())), ..HttpUri::default() };
-            let (mut service, _) =
-                HttpService::compile(WireService { server_uri: Some(server), ..WireService::default() }).unwrap();
+            let mut service = service();
             service.to_upstream = vec![StringMatcher::of_header_names(named)];
             service.replaces_credentials = is_of_route;
             let Ok(CheckResult::Allowed(mutations)) = service.check_result(AuthzResponse::default()) else {

@@ -55,7 +55,13 @@ fn http(spec: &ExtAuthzHttpProvider) -> AuthProtocol {
         path_prefix: spec.path_prefix.clone(),
         subrequest: None,
         added_headers: spec.include_additional_headers_in_check.clone(),
-        headers_to_backend: Some(spec.headers_to_upstream_on_allow.clone()),
+        headers_to_backend: Some(
+            spec.headers_to_upstream_on_allow
+                .iter()
+                .filter(|name| !types::names::is_control_header(name))
+                .cloned()
+                .collect(),
+        ),
         headers_to_allowed_client: spec.headers_to_downstream_on_allow.clone(),
         headers_to_denied_client: spec.headers_to_downstream_on_deny.clone(),
     }))

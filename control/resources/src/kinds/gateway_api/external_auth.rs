@@ -1,5 +1,7 @@
 //! The `ExternalAuth` filter. Source: GEP-1494, in the experimental channel.
 
+use types::names::is_control_header;
+
 use super::{
     items,
     reference::{check_backend_ref, reference},
@@ -60,7 +62,8 @@ message! {
         /// The request headers that the service gets, besides `Host` and `Authorization`.
         allowed_headers: Vec<String>,
         /// The headers of the service's response that an allowed request gets. A client cannot send a listed one.
-        /// Default: all.
+        /// `Host`, `Content-Length` and hop-by-hop headers cannot be listed. Default: all others, where Gateway
+        /// API 1.7.1 has none.
         allowed_response_headers: Vec<String>,
     }
 }
@@ -87,6 +90,10 @@ impl ExternalAuth {
                 check.header_name(field, &header.replace('*', " "));
             }
         }
+        for header in allowed_response_headers.iter().filter(|header| is_control_header(header)) {
+            let message = format!("{header} controls the forwarding of a request, so the service cannot set it");
+            check.error(format_args!("{field}.http.allowedResponseHeaders"), message, "remove it");
+        }
         if matches!(self.protocol, AuthProtocol::Http) && allowed_response_headers.is_empty() {
             let message =
                 "without this list, the gateway cannot keep a client from forging the headers that the service sets";
@@ -101,6 +108,20 @@ impl ExternalAuth {
         }
         if self.forward_body.max_size > u16::MAX.into() {
             check.error(format_args!("{field}.forwardBody.maxSize"), "the limit is 65535 bytes", "");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::error_fields;
+
+    #[test]
+    fn a_service_cannot_set_a_control_header() {
+        for (header, errors) in [("x-user", 0), ("Host", 1), ("content-length", 1), ("Transfer-Encoding", 1)] {
+            let auth = format!("{{backendRef: {{name: a, port: 80}}, http: {{allowedResponseHeaders: [{header}]}}}}");
+            let spec = format!("{{rules: [{{filters: [{{type: ExternalAuth, externalAuth: {auth}}}]}}]}}");
+            assert_eq!(error_fields("HTTPRoute", &spec).len(), errors, "{header}");
         }
     }
 }

@@ -364,6 +364,11 @@ fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut ResourceC
             header_pattern(format_args!("{field}.{name}[{index}]"), header, check);
         }
     }
+    // Istio accepts such a header, and both meshes may read the same MeshConfig. So this is no error.
+    for header in http.headers_to_upstream_on_allow.iter().filter(|header| types::names::is_control_header(header)) {
+        let message = format!("{header} controls the forwarding of a request, so it is not copied");
+        check.warn(format_args!("{field}.headersToUpstreamOnAllow"), message, "remove it");
+    }
     for (name, value) in &http.include_additional_headers_in_check {
         let field = format!("{field}.includeAdditionalHeadersInCheck.{name}");
         check.header_name(&field, name);
