@@ -8,6 +8,8 @@
 use super::Kind;
 use crate::document::Unsupported;
 
+/// The API group of the Gateway API's experimental kinds.
+const EXPERIMENTAL: &str = "gateway.networking.x-k8s.io";
 const NOT_NEEDED: &str = "the mesh does not need it";
 /// Why the mesh supports neither a `WasmPlugin` nor a `TrafficExtension` with `wasm`. The text follows a colon.
 pub const NO_WEBASSEMBLY: &str = "the built-in proxy runs no WebAssembly, only the Lua of a TrafficExtension";
@@ -44,6 +46,14 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         "it patches Envoy's internals, which the built-in proxy lacks",
     ),
     Unsupported::rejected("extensions.istio.io", &["WasmPlugin"], NO_WEBASSEMBLY),
+    Unsupported::rejected(EXPERIMENTAL, &["XBackend"], "it is experimental: use a ServiceEntry"),
+    Unsupported::rejected(
+        EXPERIMENTAL,
+        &["XBackendTrafficPolicy"],
+        "it is experimental: use a DestinationRule, or the sessionPersistence of a route",
+    ),
+    Unsupported::ignored(EXPERIMENTAL, &["XMesh"], NOT_NEEDED),
+    Unsupported::ignored(EXPERIMENTAL, &["XTelemetryPolicy"], "it is experimental: use a Telemetry"),
     Unsupported::rejected(
         "rbac.istio.io",
         &["ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"],
@@ -62,7 +72,7 @@ const NO_WORKLOADS: &str = "the mesh does not deploy workloads: start them with 
 const TYPOS_MAX: usize = 3;
 
 /// The suffixes of the API groups that configure a mesh.
-const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];
+const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", EXPERIMENTAL, "meshstore.io"];
 
 /// What happens to a document of a kind that is not stored. `None` for stored kinds and for misspelled ones.
 pub(crate) fn other_kind(api_version: &str, name: &str) -> Option<Unsupported> {

@@ -1,47 +1,58 @@
 //! Every upstream kind, field and value is supported, or has a reason why not.
+//!
+//! `scripts/upstream-fields.sh` generates the lists from the CRDs of Istio and of the Gateway API.
 
 use crate::{
-    document::reflection::{Scalar, Type},
+    document::{
+        camel_case,
+        reflection::{Scalar, Type},
+    },
     kinds::{Kind, other_kind},
 };
 
-const PUBLISHED: &str = include_str!("../../../testdata/published-fields.txt");
+const LISTS: [&str; 2] =
+    [include_str!("../../../testdata/istio-fields.txt"), include_str!("../../../testdata/gateway-api-fields.txt")];
 
 #[test]
 fn every_upstream_name_is_supported_or_has_a_reason() {
+    let lines = LISTS.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
+    let lines: Vec<_> = lines.map(|line| line.split_once(' ').expect("GROUP/KIND PATH")).collect();
     let mut unknown = Vec::new();
-    for section in PUBLISHED.split("\n\n").skip(1) {
-        let mut lines = section.lines();
-        let (api_version, name) = lines.next().and_then(|line| line.split_once(' ')).expect("APIVERSION KIND");
-        let Ok(kind) = Kind::of_document(api_version, name) else {
-            unknown.extend(other_kind(api_version, name).is_none().then(|| name.to_owned()));
+    for of_kind in lines.chunk_by(|(left, _), (right, _)| left == right) {
+        let full_name = of_kind[0].0;
+        let (group, name) = full_name.split_once('/').expect("GROUP/KIND");
+        let Some(kind) = Kind::of_name(group, name).filter(|kind| kind.key_group() == group) else {
+            unknown.extend(other_kind(&format!("{group}/v1"), name).is_none().then(|| full_name.to_owned()));
             continue;
         };
         let spec = kind.fields();
-        for (path, names) in lines.map(|line| line.split_once(": ").expect("PATH: NAMES")) {
-            for path in names.split(' ').map(|name| format!("{path}.{name}")) {
-                let segments: Vec<_> = path.split('.').skip(1).collect();
-                unknown.extend((!is_known(kind, &spec, &segments)).then(|| format!("{name} {path}")));
-            }
+        for (_, path) in of_kind {
+            let (field, value) = path.split_once('=').map_or((*path, None), |(field, value)| (field, Some(value)));
+            let fields: Vec<_> = field.split('.').skip(1).collect();
+            unknown.extend((!is_known(kind, &spec, &fields, value)).then(|| format!("{full_name} {path}")));
         }
     }
     assert!(unknown.is_empty(), "neither supported nor in UNSUPPORTED:\n{}", unknown.join("\n"));
 }
 
-/// Whether the path names a field or value of the type, or lies below an unsupported one.
-fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
-    let Some((segment, rest)) = path.split_first() else { return true };
-    let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(segment));
-    match of {
-        // An enum that is parsed as a string, and checked by the kind.
-        Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
-        Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
-        Type::Enum(enumeration) => {
-            enumeration.values.iter().any(|(value, _)| value == segment) || has_reason(enumeration.name)
+/// Whether `path` names a field of the type that can have the `value`, or lies below an unsupported field.
+fn is_known(kind: Kind, of: &Type, path: &[&str], value: Option<&str>) -> bool {
+    let has_reason =
+        |of: &str, name: &str| kind.unsupported().iter().any(|row| row.of == of && row.names.contains(&name));
+    match (of, path, value) {
+        (Type::Optional(inner), ..) => is_known(kind, inner, path, value),
+        (Type::List(item) | Type::Map(_, item), ["*", rest @ ..], _) => is_known(kind, item, rest, value),
+        (Type::Message(message), [name, rest @ ..], _) => {
+            // Istio's CRDs have some fields in both spellings.
+            let name = if kind.allows_snake_case() { camel_case(name) } else { (*name).into() };
+            let field = message.fields.iter().find(|field| field.name == name);
+            field.map_or_else(|| has_reason(message.name, &name), |field| is_known(kind, &field.of, rest, value))
         }
-        Type::Message(message) => {
-            message.fields.iter().any(|field| field.name == *segment && is_known(kind, &field.of, rest))
-                || has_reason(message.name)
+        (Type::Enum(enumeration), [], Some(value)) => {
+            enumeration.values.iter().any(|(known, _)| *known == value) || has_reason(enumeration.name, value)
         }
+        // The last two are enums that are parsed as strings or numbers. The kind validates their values.
+        (_, [], None) | (Type::Scalar(Scalar::String | Scalar::Integer), [], Some(_)) => true,
+        _ => false,
     }
 }

@@ -25,6 +25,12 @@ pub fn gateway_label(name: &str) -> String {
     format!("{name:.46}-{:016x}", xds::xxhash(0, name.as_bytes()))
 }
 
+const NO_LISTENER_FILTERS: Unsupported = Unsupported::rejected(
+    "ListenerSpec",
+    &["filters"],
+    "it is experimental: put the filters into the listener's routes",
+);
+
 message! {
     /// The Gateway API's gateway: declares the listeners that routes attach to.
     ///
@@ -136,8 +142,15 @@ message! {
 impl ConfigKind for KubernetesGateway {
     const NAMES: KindNames = names("Gateway", &["v1", "v1beta1"], "gateways", &["gtw"]);
 
-    const UNSUPPORTED: &'static [Unsupported] =
-        &[Unsupported::rejected("KubernetesGateway", &["defaultScope"], NO_DEFAULT_GATEWAYS)];
+    const UNSUPPORTED: &'static [Unsupported] = &[
+        Unsupported::rejected("KubernetesGateway", &["defaultScope"], NO_DEFAULT_GATEWAYS),
+        Unsupported::rejected(
+            "GatewayAddress",
+            &["routability"],
+            "it is experimental: ask for an internal load balancer by infrastructure.annotations",
+        ),
+        NO_LISTENER_FILTERS,
+    ];
 
     fn validate(&self, check: &mut ResourceCheck) {
         check_required(check, "spec.gatewayClassName", &self.gateway_class_name);
@@ -185,6 +198,8 @@ impl GatewayAddress {
 
 impl ConfigKind for ListenerSet {
     const NAMES: KindNames = names("ListenerSet", &["v1"], "listenersets", &["lset"]);
+
+    const UNSUPPORTED: &'static [Unsupported] = &[NO_LISTENER_FILTERS];
 
     fn validate(&self, check: &mut ResourceCheck) {
         check_required(check, "spec.parentRef.name", &self.parent_ref.name);
