@@ -100,7 +100,7 @@ run_conformance() { # REPORT FLAG...
   # The suite refuses an empty URL or contact, and the project has neither.
   [ "${REPORTS:-}" != 1 ] || report=(-report-output "$HERE/reports/$1.yaml" -organization meshstore -project meshstore
     -version "$("$BINARY" --version | cut -d' ' -f2)" -url none -contact none)
-  conformance run -all-features "${@:2}" "${report[@]}"
+  conformance run "${@:2}" "${report[@]}"
 }
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
@@ -122,23 +122,25 @@ else
   start_cluster "$ROOT"
 fi
 
-mesh_profiles=(-exempt-features Gateway -conformance-profiles "MESH-HTTP,MESH-GRPC")
+mesh_profiles=(-all-features -exempt-features Gateway -conformance-profiles "MESH-HTTP,MESH-GRPC")
 if [ "$SUITE" = node-agent ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
   on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls strict --set nodeAgent.enabled=true
-  conformance run -all-features "${mesh_profiles[@]}" -namespace-labels meshstore.io/dataplane-mode=node
+  conformance run "${mesh_profiles[@]}" -namespace-labels meshstore.io/dataplane-mode=node
 elif [[ $SUITE == @(dual-stack|ipv6) && ${CONFORMANCE:-} != 0 ]]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
   conformance build
   conformance images
   if [ "$SUITE" = ipv6 ]; then label=meshstore.io/dataplane-mode=node; else label=meshstore.io/inject=enabled; fi
-  conformance run -all-features "${mesh_profiles[@]}" -namespace-labels $label
+  conformance run "${mesh_profiles[@]}" -namespace-labels $label
 elif [ "$SUITE" != conformance ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
 else
   status=0
   on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive
-  run_conformance gateway -exempt-features Mesh -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP \
+  # The suite tests the features that the class's status claims.
+  on_cluster kubectl wait --for condition=Accepted gatewayclass/meshstore
+  run_conformance gateway -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP \
     -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
   on_cluster kubectl delete namespace -l gateway-conformance
   run_conformance mesh "${mesh_profiles[@]}" -namespace-labels meshstore.io/inject=enabled || status=1
