@@ -49,7 +49,7 @@ fn parts(config: &ProxyConfig) -> Vec<(u32, String, f64)> {
     let body = &config.resources(ResourceType::Endpoints).get(CLUSTER).unwrap().body;
     let groups = ClusterLoadAssignment::decode(&body.value[..]).unwrap().endpoints;
     let weights = groups.iter().map(|group| (group, f64::from(group.load_balancing_weight.unwrap().value)));
-    let total = |priority| weights.clone().filter(|(one, _)| one.priority == priority).map(|(_, weight)| weight);
+    let total = |priority| weights.clone().filter(move |(one, _)| one.priority == priority).map(|(_, weight)| weight);
     let all = weights.clone().map(|(group, weight)| {
         let locality = group.locality.as_ref().unwrap();
         let zone = format!("{}/{}", locality.region, locality.zone);
