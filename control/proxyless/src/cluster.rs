@@ -147,3 +147,24 @@ fn outlier_detection(sidecar: &OutlierDetection) -> Option<OutlierDetection> {
         ..Default::default()
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_percentage_replaces_the_rule_for_consecutive_errors() {
+        for (percent, enforcing_errors, expected) in
+            [(None, 0, None), (None, 100, Some((number(99), number(5)))), (number(40), 100, Some((number(39), None)))]
+        {
+            let sidecar = OutlierDetection {
+                failure_percentage_threshold: percent,
+                enforcing_consecutive_5xx: number(enforcing_errors),
+                ..Default::default()
+            };
+            let grpc = outlier_detection(&sidecar);
+            let found = grpc.map(|grpc| (grpc.failure_percentage_threshold, grpc.failure_percentage_request_volume));
+            assert_eq!(found, expected, "{sidecar:?}");
+        }
+    }
+}

@@ -13,7 +13,10 @@ use proto::{
 use xds::{ClusterConfig, EndpointConfig};
 
 use super::*;
-use crate::{fuzzing::cluster_builder, upstream::Cluster};
+use crate::{
+    fuzzing::cluster_builder,
+    upstream::{Cluster, outlier::RequestResult},
+};
 
 const PICKS: usize = 10_000;
 
@@ -92,6 +95,29 @@ fn requests_spill_over_during_an_ejection_and_return_after_it() {
     cluster.record_no_response(address(0).into());
     assert_percents(&cluster, now, &[0, 70, 30]);
     assert_percents(&cluster, now + Duration::from_hours(1), &[50, 50, 0]);
+}
+
+#[test]
+fn results_run_the_sweep_that_ejects_by_failure_percentage() {
+    let outlier_detection = Some(OutlierDetection {
+        failure_percentage_threshold: Some(UInt32Value { value: 40 }),
+        enforcing_failure_percentage: Some(UInt32Value { value: 100 }),
+        max_ejection_percent: Some(UInt32Value { value: 100 }),
+        interval: Some(WireDuration { seconds: 0, nanos: 20_000_000 }),
+        ..Default::default()
+    });
+    let config = ClusterConfig::compile(Wire { outlier_detection, ..Default::default() }).unwrap();
+    let cluster = cluster(config, &[Locality::default(); 5], None);
+    let is_ejected = |endpoint: &Arc<Endpoint>| endpoint.health.is_ejected(Instant::now());
+    // The first endpoint fails every second request, so it never has consecutive errors.
+    let rounds = (0..1_000_000).take_while(|_| !cluster.balancer.endpoints().any(is_ejected));
+    for round in rounds {
+        for endpoint in cluster.balancer.endpoints() {
+            let fails = endpoint.address == address(0) && round % 2 == 0;
+            cluster.record_result(endpoint, if fails { RequestResult::ServerError } else { RequestResult::Success });
+        }
+    }
+    assert_percents(&cluster, Instant::now(), &[0, 25, 25, 25, 25]);
 }
 
 #[test]
