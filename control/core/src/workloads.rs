@@ -39,7 +39,7 @@ use proto::mesh::{
     RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse,
     StandbyRequest, StandbyResponse, Workload, workloads_server,
 };
-use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, TERMINATING_LABEL};
+use resources::kinds::workload_entry::{GATEWAY_TLS_MODE, SIDECAR_TLS_MODE, TERMINATING_LABEL};
 use resources::{Id, Kind, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tasks::TaskGroup;
 use tokio::{
@@ -347,7 +347,7 @@ pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     // Service accounts may have dots. With dots in both, `a.b` of the service account `c` would be
     // `a` of the service account `b.c`.
     let name = format!("{}.{}", workload.name.replace('.', "-"), workload.service_account);
-    let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { "istio" };
+    let tls_mode = if is_gateway(&workload) { GATEWAY_TLS_MODE } else { SIDECAR_TLS_MODE };
     let id = Id { kind: Kind::WorkloadEntry, namespace: workload.namespace, name };
     let mut labels: BTreeMap<_, _> = workload.labels.into_iter().collect();
     labels.insert(TLS_MODE_LABEL.to_owned(), tls_mode.to_owned());

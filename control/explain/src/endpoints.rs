@@ -158,7 +158,14 @@ impl Walk<'_> {
             if endpoint.is_remote_gateway() {
                 continue;
             }
-            match workloads.get(&endpoint.address).filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
+            let workload = workloads.get(&endpoint.address);
+            if workload.is_some_and(|(_, entry)| entry.has_istio_sidecar()) {
+                if others.insert("with Istio's sidecar") {
+                    self.with_istio_sidecar(&endpoint.address.to_string(), transport);
+                }
+                continue;
+            }
+            match workload.filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
                 Some((name, entry)) => {
                     let callee = self.proxies.of_workload(name, &to.host.id().namespace, entry, port);
                     if replicas.insert(replica_key(&callee)) {
@@ -330,6 +337,17 @@ impl Walk<'_> {
             }
         };
         self.step(Stage::Tls, outcome, text, String::new());
+    }
+
+    /// The last hop to a pod that has not moved from Istio. What its sidecar does with the call is unknown.
+    fn with_istio_sidecar(&mut self, endpoint: &str, transport: &Transport) {
+        let how = match transport {
+            Transport::Plain => "in plaintext",
+            Transport::Origination(_) => "by TLS",
+            Transport::Tls(_) => "by mTLS",
+        };
+        let text = format!("{endpoint} is called {how}. It has Istio's sidecar, whose policies are not evaluated here");
+        self.step(Stage::Tls, Outcome::Warning, text, String::new());
     }
 }
 

@@ -24,6 +24,7 @@ use proto::{
 use resources::{
     Id, Kind, Protocol,
     kinds::{
+        peer_authentication::MutualTlsMode,
         service_export::ServiceExport,
         service_import::INSTANCES_MAX,
         workload_entry::{WorkloadEntry, is_internal_label},
@@ -118,7 +119,9 @@ fn with_mtls<'a>(context: &MeshContext, host: &'a Host, port: &Port) -> Vec<(&'a
     let serving = host.serving_endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
     serving
         .filter(|(workload, number)| {
-            workload.has_ip() && endpoints::terminates_mtls(&policies, port, workload, *number)
+            let mode = endpoints::mtls_mode(&context.snapshot.mesh_config, &policies, port, workload, *number);
+            // Only a proxy of this mesh trusts the CAs of peers.
+            workload.has_ip() && workload.has_sidecar() && mode != MutualTlsMode::Disable
         })
         .collect()
 }

@@ -19,11 +19,12 @@ use proto::{
 use resources::{
     Id, Resolution,
     kinds::{
+        config_map::MeshConfig,
         destination_rule::{Distance, LocalityPolicy, Subset, ZoneAwareLbSetting},
         locality::Locality,
         peer_authentication::MutualTlsMode,
         service::Topology,
-        workload_entry::{PROXYLESS_LABEL, WorkloadEntry},
+        workload_entry::{PROXYLESS_LABEL, SIDECAR_TLS_MODE, WorkloadEntry},
     },
     selects,
 };
@@ -50,7 +51,6 @@ use versions::RolloutVersion;
 
 pub use resources::kinds::workload_entry::TLS_MODE_LABEL;
 
-pub(crate) const TLS_MODE: &str = "istio";
 /// The metadata of an endpoint that selects its transport socket.
 pub(crate) const SOCKET_MATCH: &str = "envoy.transport_socket_match";
 /// The weight of a locality that gets one percent of the requests. It is above 1 so that a share can be divided.
@@ -94,14 +94,11 @@ pub(crate) fn set_hostname(endpoint: &mut LbEndpoint, instance: &str, cluster: &
 /// Adds the terminating instances to the assignment of all instances of a host. They are `DRAINING`, and have a
 /// priority of their own, so that they change the load of no locality.
 pub(crate) fn add_terminating(assignment: &mut ClusterLoadAssignment, destination: &ClusterTarget<'_>) {
-    let ClusterTarget { host, port, subset: None, version: None, peer_authentications: policies, .. } = *destination
-    else {
-        return;
-    };
+    let ClusterTarget { host, port, subset: None, version: None, .. } = *destination else { return };
     let mut terminating = Vec::new();
     for (id, workload) in host.terminating().filter(|(_, workload)| workload.has_ip() && destination.allows(workload)) {
         let Some(number) = port.at(workload) else { continue };
-        let mut draining = workload_endpoint(policies, port, Some(id), workload, number);
+        let mut draining = workload_endpoint(destination, Some(id), workload, number);
         draining.health_status = HealthStatus::Draining.into();
         let mut others = assignment.endpoints.iter().flat_map(|locality| &locality.lb_endpoints).chain(&terminating);
         if !others.any(|other| other.host_identifier == draining.host_identifier) {
@@ -210,7 +207,7 @@ pub(crate) fn add_priorities<'a>(
 
 /// The workloads that serve a destination. Of several with the same address, the first ready one wins.
 fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
-    let ClusterTarget { host, port, subset, version, peer_authentications: policies, .. } = *destination;
+    let ClusterTarget { host, port, subset, version, .. } = *destination;
     let mut found = BTreeMap::new();
     let mut workloads = host.endpoints_at(port);
     let of_version = version.map(|version| version.selector(host));
@@ -224,7 +221,7 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
     let own_cluster =
         destination.names_instances().then(|| cluster_name(destination.snapshot, destination.trust_domain));
     for (id, workload, number) in workloads {
-        let mut endpoint = workload_endpoint(policies, port, id, workload, number);
+        let mut endpoint = workload_endpoint(destination, id, workload, number);
         if let Some(cluster) = &own_cluster {
             set_hostname(&mut endpoint, &hostname(id, workload), cluster);
         }
@@ -256,16 +253,19 @@ fn locality_weights<'a>(
     weights
 }
 
-/// Whether a proxy terminates mutual TLS on the port `number` of a workload.
-pub(crate) fn terminates_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
-    supports_mtls(workload)
-        && mode(policies, &workload.labels, &policy_ports(port, workload, number)) != MutualTlsMode::Disable
-}
-
-/// Whether a proxy rejects all but mutual TLS on the port `number` of a workload.
-pub(crate) fn requires_mtls(policies: &Policies, port: &Port, workload: &WorkloadEntry, number: u16) -> bool {
-    supports_mtls(workload)
-        && mode(policies, &workload.labels, &policy_ports(port, workload, number)) == MutualTlsMode::Strict
+/// The mTLS mode of the port `number` of a workload. It is `DISABLE` unless callers can use mTLS to that workload.
+pub(crate) fn mtls_mode(
+    config: &MeshConfig,
+    policies: &Policies,
+    port: &Port,
+    workload: &WorkloadEntry,
+    number: u16,
+) -> MutualTlsMode {
+    if config.supports_mtls(workload) {
+        mode(policies, &workload.labels, &policy_ports(port, workload, number))
+    } else {
+        MutualTlsMode::Disable
+    }
 }
 
 /// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
@@ -278,17 +278,17 @@ fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] 
     [workload.app_port(number).unwrap_or(target), number]
 }
 
-/// The endpoint of a workload that serves `port` on its port `number`.
+/// The endpoint of a workload that serves the port of `destination` on its port `number`.
 fn workload_endpoint(
-    policies: &Policies,
-    port: &Port,
+    destination: &ClusterTarget<'_>,
     id: Option<&Id>,
     workload: &WorkloadEntry,
     number: u16,
 ) -> LbEndpoint {
+    let ClusterTarget { port, peer_authentications: policies, snapshot, .. } = *destination;
     let mut entries = Vec::new();
     let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
-    let has_mtls = terminates_mtls(policies, port, workload, number);
+    let has_mtls = mtls_mode(&snapshot.mesh_config, policies, port, workload, number) != MutualTlsMode::Disable;
     let discovery = [
         ("app_port", app_port.map(|port| port.to_string())),
         (SECOND_ADDRESS_LABEL, workload.second_ip().map(|ip| ip.to_string())),
@@ -301,7 +301,10 @@ fn workload_endpoint(
     }
     if has_mtls {
         let proxyless = workload.labels.contains_key(PROXYLESS_LABEL).then(|| (PROXYLESS_LABEL, string_value("true")));
-        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, string_value(TLS_MODE))].into_iter().chain(proxyless))));
+        entries.push((
+            SOCKET_MATCH,
+            fields([(TLS_MODE_KEY, string_value(SIDECAR_TLS_MODE))].into_iter().chain(proxyless)),
+        ));
     }
     if let Some(id) = id {
         entries.push(telemetry_metadata(registered_name(id, workload), &id.namespace, workload));
@@ -327,10 +330,6 @@ pub(crate) fn accepts_mtls(endpoint: &LbEndpoint) -> bool {
     endpoint.metadata.as_ref().is_some_and(|metadata| metadata.filter_metadata.contains_key(SOCKET_MATCH))
 }
 
-pub(crate) fn supports_mtls(workload: &WorkloadEntry) -> bool {
-    workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == TLS_MODE)
-}
-
 /// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, since the certificate
 /// names it. The [`WorkloadNames`] of a pod follow as further fields, which a proxy of release 0.4.0 does not read.
 pub(crate) fn telemetry_metadata(name: &str, namespace: &str, workload: &WorkloadEntry) -> (&'static str, Struct) {
@@ -351,7 +350,8 @@ pub(crate) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String>
     let workloads = host.endpoints().into_iter().map(|(_, workload)| workload);
     let workloads = workloads.chain(host.terminating().map(|(_, workload)| workload));
     // A gateway has the label with another value. It presents its mesh certificate on ports with `ISTIO_MUTUAL`.
-    let with_mtls = workloads.filter(|workload| workload.labels.contains_key(TLS_MODE_LABEL));
+    let with_mtls =
+        workloads.filter(|workload| workload.labels.contains_key(TLS_MODE_LABEL) || workload.has_istio_sidecar());
     let namespace = host.namespace();
     let mut uris: Vec<_> = with_mtls
         .filter(|workload| !workload.service_account.is_empty())

@@ -10,10 +10,7 @@ use std::{
 
 use resources::{
     Id, Kind, StoredResource,
-    kinds::{
-        instance_name::InstanceName,
-        workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
-    },
+    kinds::{instance_name::InstanceName, workload_entry::WorkloadEntry},
 };
 use types::{host_of_ip, on_demand_range};
 
@@ -126,7 +123,8 @@ impl WorkloadAddresses {
         let keys = from_first.map(|(key, _)| key).take_while(|(known, ..)| known == address);
         let stored =
             keys.filter_map(|(_, namespace, name)| snapshot.get(&Id::new(Kind::WorkloadEntry, namespace, name)));
-        stored.filter_map(|stored| Some((&**stored, stored.spec()?))).collect()
+        let all = stored.filter_map(|stored| Some((&**stored, stored.spec::<WorkloadEntry>()?)));
+        all.filter(|(_, entry)| snapshot.mesh_config.supports_mtls(entry)).collect()
     }
 }
 
@@ -137,9 +135,9 @@ fn host_range(address: Ipv4Addr) -> String {
     format!("{first}.{second}.{third}.*")
 }
 
-/// The addresses of a workload, if it has a sidecar. Only a pod's IPv6 address counts, because an instance on an IPv6
-/// host has a virtual IP.
+/// The addresses of a workload, if it has a sidecar of this mesh or of Istio. Only a pod's IPv6 address counts, because
+/// an instance on an IPv6 host has a virtual IP.
 fn addresses_of(entry: &WorkloadEntry) -> impl Iterator<Item = IpAddr> {
-    let has_sidecar = entry.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == "istio");
+    let has_sidecar = entry.has_sidecar() || entry.has_istio_sidecar();
     entry.ips().filter(move |ip| has_sidecar && (entry.is_pod() || (ip.is_ipv4() && !ip.is_loopback())))
 }

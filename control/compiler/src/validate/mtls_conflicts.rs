@@ -10,13 +10,13 @@ use resources::{
     Code, FieldError, Kind, ParsedResource, ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
         destination_rule::{ClientTlsMode, DestinationRule, Subset, TrafficPolicy},
-        peer_authentication::PeerAuthentication,
+        peer_authentication::{MutualTlsMode, PeerAuthentication},
     },
     selects,
 };
 
 use crate::{
-    encode::endpoints::requires_mtls,
+    encode::endpoints::mtls_mode,
     mesh::{Host, Mesh, Port, mutual_tls::PeerAuthentications},
 };
 
@@ -89,7 +89,9 @@ fn is_strict(mesh: &Mesh, host: &Host, port: &Port, subset: Option<&Subset>) -> 
     let policies = PeerAuthentications::new(&mesh.snapshot, None).of(host.namespace());
     host.endpoints().into_iter().any(|(_, workload)| {
         subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
-            && port.at(workload).is_some_and(|number| requires_mtls(&policies, port, workload, number))
+            && port.at(workload).is_some_and(|number| {
+                mtls_mode(&mesh.snapshot.mesh_config, &policies, port, workload, number) == MutualTlsMode::Strict
+            })
     })
 }
 

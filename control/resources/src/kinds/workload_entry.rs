@@ -46,6 +46,8 @@ pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
 
 /// A workload with this label has a proxy that supports mutual TLS.
 pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+/// The value of [`TLS_MODE_LABEL`] for a sidecar. Callers use mutual TLS by default.
+pub const SIDECAR_TLS_MODE: &str = "istio";
 /// The value of [`TLS_MODE_LABEL`] for a gateway. Callers use mutual TLS only if a destination rule says so.
 pub const GATEWAY_TLS_MODE: &str = "disabled";
 /// The label by which a workload names its group.
@@ -73,13 +75,14 @@ pub fn is_internal_label(key: &str) -> bool {
 }
 
 /// The labels that only the control plane gives to a pod.
-const POD_LABELS: [&str; 6] = [
+const POD_LABELS: [&str; 7] = [
     pod::UID_LABEL,
     pod::STATE_LABEL,
     pod::NAME_LABEL,
     pod::NODE_LABEL,
     pod::SECOND_ADDRESS_LABEL,
     pod::WORKLOAD_LABEL,
+    pod::ISTIO_SIDECAR_LABEL,
 ];
 
 /// A label by which a `WorkloadEntry` claims to be that of a pod.
@@ -131,6 +134,16 @@ impl WorkloadEntry {
     /// Whether it is the entry of a Kubernetes pod.
     pub fn is_pod(&self) -> bool {
         self.labels.contains_key(pod::UID_LABEL)
+    }
+
+    /// Whether a proxy of this mesh accepts mTLS for it. That is a sidecar or a proxy of the node agent, not a gateway.
+    pub fn has_sidecar(&self) -> bool {
+        self.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == SIDECAR_TLS_MODE)
+    }
+
+    /// Whether it is the entry of a pod with Istio's sidecar.
+    pub fn has_istio_sidecar(&self) -> bool {
+        self.labels.contains_key(pod::ISTIO_SIDECAR_LABEL)
     }
 
     /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call

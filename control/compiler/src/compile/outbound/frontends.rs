@@ -11,18 +11,14 @@ use model::{Destination, VirtualHost};
 use resources::{
     Id,
     kinds::{
+        peer_authentication::MutualTlsMode,
         service::{Service, Topology},
         sidecar::OutboundTrafficMode,
     },
 };
 
 use super::{Router, default_routes};
-use crate::{
-    compile::CompiledMesh,
-    encode::endpoints::{requires_mtls, supports_mtls},
-    mesh::cluster_addresses::AddressRole,
-    proxy::Proxy,
-};
+use crate::{compile::CompiledMesh, encode::endpoints::mtls_mode, mesh::cluster_addresses::AddressRole, proxy::Proxy};
 
 /// A virtual host for each port of `address` at which kube-proxy serves a Service.
 pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy, address: &str) -> Vec<VirtualHost> {
@@ -42,6 +38,7 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
     }
     services.sort_by_key(|(role, id)| (*role, compiled.snapshot.get(id).map(|stored| stored.age())));
     let sidecar = Router::new(compiled, proxy);
+    let config = &compiled.snapshot.mesh_config;
     let mut taken = BTreeSet::new();
     let mut virtual_hosts = Vec::new();
     for (role, id) in services {
@@ -57,8 +54,8 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
             let is_imported =
                 host.is_visible(&proxy.namespace) && sidecar.scope.imports(host.namespace(), &host.name, port.number);
             let uses_mtls = host.endpoints_at(port).into_iter().any(|(_, workload, target)| match host.topology() {
-                Topology::SameNode => requires_mtls(&policies, port, workload, target),
-                _ => supports_mtls(workload),
+                Topology::SameNode => mtls_mode(config, &policies, port, workload, target) == MutualTlsMode::Strict,
+                _ => config.supports_mtls(workload),
             });
             let routes = if is_imported && uses_mtls {
                 sidecar.port_routes(&host.name, host, port)

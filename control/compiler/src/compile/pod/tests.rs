@@ -132,6 +132,41 @@ fn both_addresses_of_a_pod_have_its_identity() {
     }
 }
 
+#[test]
+fn a_pod_of_istio_is_called_by_mtls_only_while_its_ca_is_trusted() {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    let labels = "app: db, meshstore.io/pod-uid: a, meshstore.io/istio-sidecar: 'true'";
+    let entry = istio("WorkloadEntry", "p", &format!("address: 10.244.0.7, serviceAccount: db, labels: {{{labels}}}"));
+    let mut compiled = CompiledMesh::new(with(&mesh(SERVICE), &entry), &trust_domain(), None);
+    let proxy = Proxy {
+        on_demand: Some(OnDemandState { hosts: ["10.244.0.7".into(), "db".into()].into(), ..OnDemandState::new(50) }),
+        ..pod()
+    };
+    let mut last = compiled.for_proxy(&proxy, None);
+    for (trust_domains, is_trusted) in [("[]", true), ("[partner.example]", false), ("[istio.example]", true)] {
+        let config = format!(
+            "{{trustDomain: istio.example, trustDomainAliases: [istio.example], caCertificates: [{{pem: {pem:?}, \
+             trustDomains: {trust_domains}}}]}}"
+        );
+        let map = format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: {config:?}}}}}"
+        );
+        assert_eq!(crate::testing::errors(&compiled.snapshot, &map), []);
+        compiled = CompiledMesh::new(with(&compiled.snapshot, &map), &trust_domain(), Some(&compiled));
+        last = compiled.for_proxy(&proxy, Some(&last));
+        let service = "outbound|80||db.default.svc.cluster.local";
+        let assignment: ClusterLoadAssignment = get(&last, ResourceType::Endpoint, service).unwrap();
+        assert_eq!(crate::encode::endpoints::accepts_mtls(&assignment.endpoints[0].lb_endpoints[0]), is_trusted);
+        for name in [service, "outbound|0||10.244.0.7"] {
+            let cluster = get::<Cluster>(&last, ResourceType::Cluster, name).unwrap_or_default().encode_to_vec();
+            let has_identity = String::from_utf8_lossy(&cluster).contains("spiffe://istio.example/ns/default/sa/db");
+            assert_eq!(has_identity, is_trusted, "{name} {trust_domains}");
+        }
+    }
+}
+
 /// A resource of the Kubernetes namespace `evil`.
 fn synced(kind: &str, spec: &str) -> String {
     let metadata = "{name: a, namespace: evil, annotations: {meshstore.io/uid: u}}";

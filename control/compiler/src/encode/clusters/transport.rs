@@ -34,7 +34,7 @@ use crate::{
         wire::{fields, string_value},
     },
     mesh::{
-        Mesh,
+        Mesh, Snapshot,
         gateway_api::{BackendTls, backend_tls, client_certificate},
     },
     proxy::Proxy,
@@ -120,12 +120,10 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
     // Without endpoints, their service accounts are not known yet. Accept any service account of the service's
     // namespace.
     let accept = if identities.is_empty() {
-        SanPolicy::Prefixes(with_aliases(
-            vec![format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace())],
-            destination,
-        ))
+        let prefix = format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace());
+        SanPolicy::Prefixes(with_aliases(vec![prefix], destination.snapshot, trust_domain))
     } else {
-        SanPolicy::OneOf(with_aliases(identities, destination))
+        SanPolicy::OneOf(with_aliases(identities, destination.snapshot, trust_domain))
     };
     let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
     let secrets = MeshSecrets { directory: destination.caller.secrets_dir.as_deref(), peer: None };
@@ -134,8 +132,7 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
 
 /// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's
 /// `ExpandWithTrustDomains`.
-fn with_aliases(uris: Vec<String>, destination: &ClusterTarget<'_>) -> Vec<String> {
-    let ClusterTarget { snapshot, trust_domain, .. } = destination;
+pub(crate) fn with_aliases(uris: Vec<String>, snapshot: &Snapshot, trust_domain: &TrustDomain) -> Vec<String> {
     let mut aliases = snapshot.mesh_config.external_trust_domains(trust_domain);
     aliases.retain(|external| snapshot.mesh_config.trust_domains(trust_domain).contains(external));
     let own = format!("spiffe://{trust_domain}/");

@@ -36,7 +36,7 @@ use types::{
     pod::STATE_LABEL,
 };
 
-use super::{ClusterTarget, SOCKET_MATCH, TLS_MODE};
+use super::{ClusterTarget, SIDECAR_TLS_MODE, SOCKET_MATCH};
 use crate::{
     encode::{
         endpoints,
@@ -266,7 +266,7 @@ fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weig
     // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
     // plaintext meanwhile.
     let transport =
-        (SOCKET_MATCH, fields([(PEER_KEY, string_value(peer.name())), (TLS_MODE_KEY, string_value(TLS_MODE))]));
+        (SOCKET_MATCH, fields([(PEER_KEY, string_value(peer.name())), (TLS_MODE_KEY, string_value(SIDECAR_TLS_MODE))]));
     let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SNI_KEY, string_value(name))])));
     let plain = endpoints::plain(ip_socket(gateway.ip(), gateway.port()), weight);
     LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }

@@ -19,9 +19,11 @@ pub(super) fn check(mesh: &Mesh, own: &TrustDomain, references: &mut References)
     check_ext_authz_providers(stored.id(), mesh, references);
     check_telemetry_providers(stored.id(), mesh, references);
     let given = &mesh.snapshot.mesh_config.trust_domain;
-    if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
+    // Istio reads the same ConfigMap, and takes its own trust domain from this field. So an alias is allowed.
+    let is_own = mesh.snapshot.mesh_config.trust_domains(own).contains(given);
+    if !is_own && !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
-        let suggestion = "trustDomainAliases may have others";
+        let suggestion = "if it is that of Istio, add it to trustDomainAliases";
         references.conflict(None, stored.id(), format_args!("data.{MESH}.trustDomain"), message, suggestion);
     }
 }

@@ -71,12 +71,14 @@ message! {
         /// What sidecars do with egress traffic to unknown hosts, unless a `Sidecar` overrides it. Default:
         /// `ALLOW_ANY`.
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
-        /// The trust domain is fixed when the cluster is created. This field may only repeat it, or be `cluster.local`.
+        /// The trust domain is fixed when the cluster is created. This field may only repeat it, name one of
+        /// `trustDomainAliases`, or be `cluster.local`.
         trust_domain: String,
         /// Aliases of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
         trust_domain_aliases: Vec<String>,
         /// CAs outside the mesh whose workloads can call those of the mesh and be called by them, with mTLS. Only the
-        /// built-in proxy trusts them, and the control plane never does.
+        /// built-in proxy trusts them, and the control plane never does. With an entry for the mesh's trust domain or
+        /// an alias, the pods that have Istio's sidecar are called by mTLS.
         ca_certificates: Vec<CertificateData>,
         /// The DNS suffix of Services; Istio's Helm value `global.proxy.clusterDomain`. Start proxies with the same
         /// `--cluster-domain`. Default: `cluster.local`.

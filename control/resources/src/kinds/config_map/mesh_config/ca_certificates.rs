@@ -9,7 +9,7 @@ use types::TrustDomain;
 use super::{DEFAULT_TRUST_DOMAIN, MESH, MeshConfig};
 use crate::{
     document::field::message,
-    kinds::{check::ResourceCheck, secret::has_key},
+    kinds::{check::ResourceCheck, secret::has_key, workload_entry::WorkloadEntry},
 };
 
 /// Maximum number of entries, and of the trust domains of one. Every proxy gets each combination.
@@ -45,6 +45,23 @@ impl MeshConfig {
         self.by_trust_domain(own).map(|(trust_domain, _)| trust_domain).filter(|other| other != own.as_str()).collect()
     }
 
+    /// Whether the mesh runs *beside Istio*: it trusts an external CA for its own trust domain, or for an alias of it.
+    /// A service account is then the same principal in both meshes, and their pods call each other by mTLS.
+    pub fn is_beside_istio(&self) -> bool {
+        // `trustDomain` can only name the mesh's own trust domain or an alias, and `cluster.local` is always an alias.
+        let is_own = |name: &String| {
+            name == DEFAULT_TRUST_DOMAIN || *name == self.trust_domain || self.trust_domain_aliases.contains(name)
+        };
+        let mut trusted = self.ca_certificates.iter().filter(|ca| !ca.pem.is_empty());
+        trusted.any(|ca| ca.trust_domains.is_empty() || ca.trust_domains.iter().any(is_own))
+    }
+
+    /// Whether callers can use mTLS to a workload. Istio's sidecar counts only [beside Istio](Self::is_beside_istio).
+    /// Without that trust, mTLS would break the calls that work in plaintext.
+    pub fn supports_mtls(&self, workload: &WorkloadEntry) -> bool {
+        workload.has_sidecar() || workload.has_istio_sidecar() && self.is_beside_istio()
+    }
+
     fn by_trust_domain(&self, own: &TrustDomain) -> impl Iterator<Item = (String, &CertificateData)> {
         self.ca_certificates.iter().filter(|ca| !ca.pem.is_empty()).flat_map(move |ca| {
             let named = if ca.trust_domains.is_empty() { self.trust_domains(own) } else { ca.trust_domains.clone() };
@@ -70,7 +87,8 @@ pub(super) fn validate(all: &[CertificateData], check: &mut ResourceCheck) {
         match ca.bundle(DEFAULT_TRUST_DOMAIN) {
             Some(Err(error)) => check.warn(field("pem"), format!("this CA is not trusted: {error}"), suggestion),
             Some(Ok(bundle)) if bundle.has_self_signed() => {
-                check.warn(field("pem"), "this is a root, and the intermediates below it are not trusted", suggestion);
+                let message = "this is a root: only the workloads whose certificates it signs itself are trusted";
+                check.warn(field("pem"), message, "if istiod signs with an intermediate CA, use its ca-cert.pem");
             }
             _ => {}
         }
