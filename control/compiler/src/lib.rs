@@ -58,7 +58,7 @@ pub use mesh::{
     east_west_gateway::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT},
     gateway_api::CONTROLLER as GATEWAY_CONTROLLER,
     gateway_deployments::{DeployedGateway, deployed_gateways, is_served},
-    grant_of, host_grant_name, ingress, missing_secrets, namespace_trust,
+    grant_of, host_grant_name, ingress, istio_namespaces, missing_secrets, namespace_trust,
     policies::jwks_urls,
     probe_of, recording, referenced_objects, registration_entries_for, store_service,
     telemetry::TelemetrySettings,

@@ -26,6 +26,7 @@ pub mod ingress;
 mod instance_name_changes;
 mod instance_names;
 pub(crate) mod istio_gateways;
+pub mod istio_namespaces;
 mod memo;
 pub(crate) mod mutual_tls;
 pub mod namespace_trust;

@@ -7,7 +7,7 @@ use resources::{
     kinds::gateway_api::{KubernetesGateway, ListenerSet},
 };
 
-use super::{Mesh, gateway_api::Resolver, ingress::Class};
+use super::{Mesh, gateway_api::Resolver, ingress::Class, istio_namespaces::is_left_to_istio};
 
 /// A Gateway or an `IngressClass` in Kubernetes that needs proxies.
 #[derive(Clone, Debug)]
@@ -33,6 +33,7 @@ pub struct DeployedGateway {
 pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
     let resolver = Resolver::of(mesh);
     let synced = mesh.snapshot.all::<KubernetesGateway>().filter(|(stored, _)| stored.resource.is_from_kubernetes());
+    let synced = synced.filter(|(stored, _)| !is_left_to_istio(&mesh.snapshot, &stored.id().namespace));
     let deployed = synced.filter_map(|(stored, gateway)| {
         let listeners = resolver.declared(resolver.parent(stored).ok()?);
         let valid = listeners.iter().filter(|one| one.conflict.is_none() && one.spec.protocol().is_some());

@@ -201,7 +201,7 @@ pub(crate) fn recording_apart<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
 
 impl ReadSet {
     /// Adds these reads to those of the running computation, which uses their result.
-    pub(crate) fn record_read(&self) {
+    pub fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
             let Some(record) = record else { return };
             for read in self.listed() {

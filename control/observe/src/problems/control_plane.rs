@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use compiler::ResourceFault;
+use compiler::{
+    ResourceFault,
+    istio_namespaces::{is_left_to_istio, namespace_of},
+};
 use proto::mesh::{BackendState, ObservedMember};
 use resources::kinds::rollout::Phase;
 
@@ -122,7 +125,10 @@ fn check_configuration(observed: &Observations, found: &mut Problems) {
     let Some(configuration) = &observed.configuration else {
         return found.mark_unknown(&[kinds::ROLLOUT_ROLLED_BACK, kinds::CONFIG_UNREADABLE]);
     };
-    let unreadable = configuration.unreadable().map(|one| format!("{}: {}", one.resource, one.message));
+    // The resources of Istio's namespaces are in effect in Istio. `mesh analyze` lists them as obstacles to a move.
+    let of_mesh =
+        configuration.unreadable().filter(|one| !is_left_to_istio(configuration, namespace_of(&one.resource)));
+    let unreadable = of_mesh.map(|one| format!("{}: {}", one.resource, one.message));
     found.add_group(kinds::CONFIG_UNREADABLE, "Stored resources cannot be decoded, and fail closed", unreadable);
     for rollout in observed.rollouts.iter().filter(|rollout| rollout.state.phase == Phase::RolledBack) {
         let [namespace, name, canary] = [&rollout.id.namespace, &rollout.id.name, &rollout.state.canary];

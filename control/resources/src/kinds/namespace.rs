@@ -9,6 +9,9 @@ use crate::document::{Ignored, field::message};
 pub const KUBE_SYSTEM: &str = "kube-system";
 /// The annotation in which the control plane records the DNS domain of its Kubernetes cluster.
 pub const CLUSTER_DOMAIN_ANNOTATION: &str = "meshstore.io/cluster-domain";
+/// The annotation in which the control plane records that the labels of a Kubernetes namespace add its pods to the
+/// mesh. Which labels do that depends on the installation.
+pub const IN_MESH_ANNOTATION: &str = "meshstore.io/in-mesh";
 
 message! {
     /// Gives a namespace labels, which Gateway listeners and `discoverySelectors` select by.
