@@ -11,11 +11,12 @@ use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 use crate::{
     annotations::{Annotations, PROXY_CONFIG},
     json::{entries, text},
-    names::{DEFAULT_CONTAINER_ANNOTATION, INJECT_LABEL, ISTIO_INJECT_LABEL, NEVER_INJECTED, TEMPLATES_ANNOTATION},
+    names::{
+        DEFAULT_CONTAINER_ANNOTATION, INJECT_LABEL, ISTIO_INJECT_LABEL, ISTIO_INJECTION_LABEL, ISTIO_REVISION_LABEL,
+        NEVER_INJECTED, TEMPLATES_ANNOTATION,
+    },
 };
 
-const ISTIO_INJECTION: &str = "istio-injection";
-const REVISION: &str = "istio.io/rev";
 const WAYPOINT: &str = "istio.io/use-waypoint";
 /// The prefixes of the keys that describe an object, and ask for nothing. Istio writes most of them itself.
 const DESCRIPTIVE: [&str; 8] = [
@@ -48,6 +49,23 @@ pub(crate) struct HonouredLabels {
     pub(crate) istio_ambient: bool,
 }
 
+impl HonouredLabels {
+    /// Whether the labels of a namespace add its pods to the mesh. The selectors of the chart's webhooks must agree
+    /// with this.
+    pub(crate) fn add_to_mesh(self, metadata: &Value) -> bool {
+        let label = |key: &str| text(&metadata["labels"][key]);
+        let is_injected_as_by_istio = match label(ISTIO_INJECTION_LABEL) {
+            "enabled" => true,
+            "disabled" => false,
+            _ => !label(ISTIO_REVISION_LABEL).is_empty(),
+        };
+        label(INJECT_LABEL) == "enabled"
+            || self.istio_injection && is_injected_as_by_istio && label(INJECT_LABEL) != "disabled"
+            || self.node_mode && label(MODE_LABEL) == "node"
+            || self.istio_ambient && label(ISTIO_MODE_LABEL) == "ambient"
+    }
+}
+
 /// What the mesh ignores of an object of the kind `kind`. `own_namespace`: that of the servers.
 pub(crate) fn ignored_settings(
     kind: &str,
@@ -72,13 +90,21 @@ pub(crate) fn ignored_settings(
             Some(Ignored { message: format!("the label {key} has no effect: {reason}"), may_guard_access })
         };
         match key {
-            INJECT_LABEL | ISTIO_INJECTION | REVISION if kind != "Namespace" || value == "disabled" => None,
+            INJECT_LABEL | ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL
+                if kind != "Namespace" || value == "disabled" =>
+            {
+                None
+            }
             MODE_LABEL | ISTIO_MODE_LABEL | WAYPOINT if value == "none" => None,
-            INJECT_LABEL | ISTIO_INJECTION | REVISION | MODE_LABEL | ISTIO_MODE_LABEL if is_never_injected => ignored(
-                "the pods of this namespace never get a sidecar or another proxy, because proxies depend on them",
-                false,
-            ),
-            ISTIO_INJECTION | REVISION if !is_injected => {
+            INJECT_LABEL | ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL | MODE_LABEL | ISTIO_MODE_LABEL
+                if is_never_injected =>
+            {
+                ignored(
+                    "the pods of this namespace never get a sidecar or another proxy, because proxies depend on them",
+                    false,
+                )
+            }
+            ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL if !is_injected => {
                 ignored(&format!("add {INJECT_LABEL}=enabled, or install with the value istioInjection"), false)
             }
             MODE_LABEL if value != "node" => ignored("write node or none", true),
@@ -86,7 +112,7 @@ pub(crate) fn ignored_settings(
             ISTIO_MODE_LABEL if !labels.istio_ambient => {
                 ignored("install with the values nodeAgent.enabled and nodeAgent.istioAmbient", true)
             }
-            REVISION | ISTIO_MODE_LABEL => None,
+            ISTIO_REVISION_LABEL | ISTIO_MODE_LABEL => None,
             WAYPOINT => ignored(
                 "meshstore has no waypoints: the proxy of each pod enforces the policies that select the pod",
                 true,
@@ -101,7 +127,9 @@ pub(crate) fn ignored_settings(
     };
     let of_annotation = |(key, value): (&str, &str)| {
         let reason = match (kind, key) {
-            ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, REVISION) => return None,
+            ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, ISTIO_REVISION_LABEL) => {
+                return None;
+            }
             ("Pod", _) if Annotations::is_honoured_on_pod(key, value) => return None,
             ("Pod", TEMPLATES_ANNOTATION) if value.trim() == "gateway" => {
                 if metadata["annotations"][DEFAULT_CONTAINER_ANNOTATION] == CONTAINER {
@@ -158,7 +186,7 @@ mod tests {
             ("Namespace", "a", "labels", "istio.io/dataplane-mode", "ambient", Some(true)),
             ("Namespace", "a", "labels", "istio.io/dataplane-mode", "none", None),
             ("Namespace", "a", "labels", MODE_LABEL, "node", Some(true)),
-            ("Namespace", "a", "labels", ISTIO_INJECTION, "enabled", Some(false)),
+            ("Namespace", "a", "labels", ISTIO_INJECTION_LABEL, "enabled", Some(false)),
             ("Namespace", "a", "labels", INJECT_LABEL, "enabled", None),
             ("Namespace", "kube-system", "labels", INJECT_LABEL, "enabled", Some(false)),
             ("Namespace", "a", "annotations", "sidecar.istio.io/proxyCPU", "1", None),

@@ -21,6 +21,7 @@ mod context;
 mod gateways;
 mod ignored;
 pub mod install;
+mod istio;
 mod json;
 pub mod login;
 mod mesh_wide_mtls;

@@ -26,6 +26,12 @@ pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
 /// Istio's label and annotation of a pod for the same: `true` or `false`.
 pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
+/// Istio's label of a namespace for the same: `enabled` or `disabled`.
+pub(crate) const ISTIO_INJECTION_LABEL: &str = "istio-injection";
+/// The label of a namespace or a pod that chooses one of Istio's control planes, and turns its injection on.
+pub(crate) const ISTIO_REVISION_LABEL: &str = "istio.io/rev";
+/// The name of Istio's proxy container.
+pub(crate) const ISTIO_CONTAINER: &str = "istio-proxy";
 /// Istio's annotation of a pod that chooses what is injected.
 pub(crate) const TEMPLATES_ANNOTATION: &str = "inject.istio.io/templates";
 /// The annotation of a pod that chooses the container for `kubectl logs`. In an injected gateway, it names our proxy.

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use types::pod::{CONTAINER, METRICS_PATH, READY_PATH, STATUS_PORT, TOKEN_AUDIENCE};
 
 use crate::{
-    names::{TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
+    json::{items, text},
+    names::{PROXYLESS_FLAG, TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
     proxy_resources::ProxyResources,
     settings::Settings,
 };
@@ -16,6 +17,12 @@ const TEMPORARY_VOLUME: &str = "meshstore-tmp";
 /// This is above the default of `request-buffer-disk-bytes-max`, because the kubelet evicts a pod that exceeds the
 /// size.
 const TEMPORARY_VOLUME_SIZE: &str = "10Gi";
+
+/// Whether the sidecar in the `spec` of a pod runs only the agent for proxyless gRPC.
+pub(crate) fn is_proxyless(spec: &Value) -> bool {
+    let ours = items(&spec["initContainers"]).iter().filter(|container| container["name"] == CONTAINER);
+    ours.flat_map(|container| items(&container["args"])).any(|flag| text(flag).starts_with(PROXYLESS_FLAG))
+}
 
 /// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard
 /// `restricted`.

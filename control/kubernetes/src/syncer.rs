@@ -119,12 +119,18 @@ pub(crate) async fn run(
     let changed = Notify::new();
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
     let committed = Sender::default();
+    let write_statuses = async {
+        // These sources say which namespaces belong to Istio, and get no status.
+        let sources = [Source::Kind(Kind::Namespace), Source::Kind(Kind::Service), Source::Pod];
+        compiled(context, &committed, sources.into()).await;
+        status::run(context, &state, &changed, failures).await
+    };
     tokio::select! {
         failed = Box::pin(commit(context, fence, &state, updates, &changed, &committed)) => failed.map(|never| match never {}),
         () = Box::pin(watch::run(context, &sender)) => Ok(()),
         failed = Box::pin(sync_referenced(context, &sender, &committed)) => failed,
         () = Box::pin(poll_proxies(context, &state, &sender)) => Ok(()),
-        never = Box::pin(status::run(context, &state, &changed, failures)) => match never {},
+        never = Box::pin(write_statuses) => match never {},
     }
 }
 

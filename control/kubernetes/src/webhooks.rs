@@ -4,7 +4,8 @@
 //! In:   admission reviews.
 //! Out:  their responses.
 //!
-//! - Clients are not authenticated. So a review changes nothing, calls nothing, and reads no resource of the mesh.
+//! - Clients are not authenticated. So a review changes nothing and calls nothing. Of the mesh's configuration, it
+//!   reveals only whether Istio is trusted, and whether a namespace belongs to Istio.
 //! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual
 //!   ones.
 //! - The same port serves the [logins](crate::login) of users.
@@ -15,9 +16,10 @@ mod review;
 use std::{convert::Infallible, io, net::TcpListener, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use compiler::istio_namespaces::is_left_to_istio;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, join},
+    future::{BoxFuture, join3},
 };
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -40,6 +42,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
+pub(crate) use self::inject::rejection_after_move;
 use crate::{
     api_watch::watch,
     context::Context,
@@ -47,6 +50,7 @@ use crate::{
     login::LoginServer,
     names::{GATE_PATH, INJECT_PATH, VALIDATE_PATH, WARN_PATH},
     proxy_resources::container_bounds,
+    rebuild,
 };
 
 /// A review has the old and the new object, and the API server accepts 3 MiB for one.
@@ -82,8 +86,14 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
         large_reviews: Arc::new(Semaphore::new(1)),
     };
     let serve = async {
-        // With empty caches, a sidecar would not get the resources of its namespace.
-        let caches = join(webhooks.namespaces.wait_until_ready(), webhooks.limit_ranges.wait_until_ready());
+        // With empty caches, a sidecar would not get the resources of its namespace. Without the MeshConfig, its pod
+        // would lack the label by which Istio's proxies use mTLS.
+        let has_mesh_config = async {
+            rebuild::finished(&context.store).await;
+            context.configuration.clone().wait_for(Option::is_some).await.is_ok()
+        };
+        let caches =
+            join3(webhooks.namespaces.wait_until_ready(), webhooks.limit_ranges.wait_until_ready(), has_mesh_config);
         stop.run_until_cancelled(context.api_health.start_with(caches.map(drop))).await;
         // On threads of their own, so that a costly review does not delay the control plane.
         server.serve(webhooks, listener, stop).await
@@ -179,12 +189,24 @@ impl Webhooks {
         let request = &review["request"];
         let uid = request["uid"].as_str().ok_or(StatusCode::BAD_REQUEST)?;
         let namespace = text(&request["namespace"]);
+        let compiled = self.context.configuration.borrow().clone();
+        let snapshot = compiled.as_ref().map(|compiled| &compiled.snapshot);
         let injector = inject::Injector {
             settings: &self.context.settings,
             namespace: json!(self.namespaces.get(&ObjectRef::new(namespace)).as_ref().map(|known| &known.metadata)),
             bounds: container_bounds(&self.limit_ranges, namespace),
+            is_beside_istio: snapshot.is_some_and(|snapshot| snapshot.mesh_config.is_beside_istio()),
+        };
+        let is_of_istio = || {
+            // The request and the cache know of a new label before the configuration does.
+            let object = &request["object"];
+            let metadata = if object["kind"] == "Namespace" { &object["metadata"] } else { &injector.namespace };
+            !injector.settings.proxies.labels().add_to_mesh(metadata)
+                && snapshot
+                    .is_some_and(|snapshot| is_left_to_istio(snapshot, metadata["name"].as_str().unwrap_or(namespace)))
         };
         let admission_response = match path {
+            VALIDATE_PATH if is_of_istio() => review::advise(request, injector.settings),
             VALIDATE_PATH => review::validate(request, injector.settings),
             INJECT_PATH => review::inject(request, &injector),
             GATE_PATH => review::add_proxy_gate(request, &injector),

@@ -7,6 +7,7 @@ use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 
 use crate::{
     annotations::{Annotations, InvalidValue},
+    istio,
     json::{items, named, text},
     names::{NEVER_INJECTED, PROXY_GATE, RULES_GATE},
     proxy_flags::{self, PROBE_KINDS, Probe},
@@ -107,7 +108,7 @@ impl NodePod {
             is_terminating: metadata["deletionTimestamp"].is_string(),
             condition: condition(pod),
             proxy: proxy_spec(pod, namespace, settings),
-            unsupported: unsupported::reason(pod),
+            unsupported: istio::second_proxy_error(pod, namespace).or_else(|| unsupported::reason(pod)),
         })
     }
 }

@@ -14,14 +14,15 @@ use resources::{
         secret::is_used_key,
         service::{EXPORT_TO, KubeProxy, Topology, UDP_PORT_PREFIX},
         workload_entry::{
-            GATEWAY_TLS_MODE, GROUP_LABEL, PROXYLESS_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label,
+            GATEWAY_TLS_MODE, GROUP_LABEL, PROXYLESS_LABEL, SIDECAR_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry,
+            is_internal_label,
         },
     },
 };
 use serde_json::{Value, json};
 use types::pod::{
-    CONTAINER, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING,
-    TERMINATING_UNREADY, UID_LABEL, UNREADY, WORKLOAD_LABEL, entry_name,
+    CONTAINER, ISTIO_SIDECAR_LABEL, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL,
+    TERMINATING, TERMINATING_UNREADY, UID_LABEL, UNREADY, WORKLOAD_LABEL, entry_name,
 };
 
 use super::{
@@ -29,9 +30,10 @@ use super::{
     owners,
 };
 use crate::{
+    istio,
     json::{items, pick, text},
-    names::PROXYLESS_FLAG,
     node,
+    proxy_container::is_proxyless,
 };
 
 /// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for an `EndpointSlice` of the address type
@@ -194,6 +196,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
         (SECOND_ADDRESS_LABEL, second_address.as_deref()),
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
+        (ISTIO_SIDECAR_LABEL, (tls_mode.is_none() && istio::accepts_mtls(pod)).then_some("true")),
         (STATE_LABEL, state),
         (NODE_LABEL, spec["nodeName"].as_str()),
         (OUTBOUND_ONLY_LABEL, is_outbound_only.then_some("true")),
@@ -234,15 +237,10 @@ fn tls_mode(pod: &Value) -> Option<&'static str> {
     if spec["hostNetwork"] == true {
         None
     } else if has_proxy("initContainers") || node::is_in_mesh(pod) {
-        Some("istio")
+        Some(SIDECAR_TLS_MODE)
     } else {
         has_proxy("containers").then_some(GATEWAY_TLS_MODE)
     }
-}
-
-fn is_proxyless(spec: &Value) -> bool {
-    let ours = items(&spec["initContainers"]).iter().filter(|container| container["name"] == CONTAINER);
-    ours.flat_map(|container| items(&container["args"])).any(|flag| text(flag).starts_with(PROXYLESS_FLAG))
 }
 
 /// `None` if the pod is ready.

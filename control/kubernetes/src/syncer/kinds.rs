@@ -57,16 +57,35 @@ impl Source {
         }
     }
 
+    /// The API group of its objects in Kubernetes.
+    pub(crate) fn group(self) -> &'static str {
+        match self {
+            Self::Pod | Self::Node => "",
+            Self::Job => "batch",
+            Self::Kind(Kind::ServiceExport | Kind::ServiceImport) => MCS_GROUP,
+            Self::Kind(kind) => kind.group(),
+            Self::Unsupported(kind) => kind.group,
+        }
+    }
+
     pub(crate) fn api_resource(self, version: &str) -> ApiResource {
-        let (group, plural) = match self {
-            Self::Pod => ("", "pods"),
-            Self::Node => ("", "nodes"),
-            Self::Job => ("batch", "jobs"),
-            Self::Kind(kind @ (Kind::ServiceExport | Kind::ServiceImport)) => (MCS_GROUP, kind.names().plural),
-            Self::Kind(kind) => (kind.group(), kind.names().plural),
-            Self::Unsupported(kind) => (kind.group, kind.plural),
+        let plural = match self {
+            Self::Pod => "pods",
+            Self::Node => "nodes",
+            Self::Job => "jobs",
+            Self::Kind(kind) => kind.names().plural,
+            Self::Unsupported(kind) => kind.plural,
         };
-        api_resource(group, version, self.name(), plural)
+        api_resource(self.group(), version, self.name(), plural)
+    }
+
+    /// Whether an object can be meant for this mesh although its namespace belongs to Istio: by its kind, by its class,
+    /// or by a Gateway among its parents.
+    pub(super) fn can_name_the_mesh(self) -> bool {
+        let Self::Kind(kind) = self else { return false };
+        self.group() == "meshstore.io"
+            || kind.is_gateway_api_route()
+            || matches!(kind, Kind::ListenerSet | Kind::Ingress)
     }
 }
 

@@ -6,7 +6,7 @@ use resources::{
     kinds::{
         endpoints::SERVICE_LABEL,
         ingress::{NAMESPACE_ANNOTATION, is_setting},
-        namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
+        namespace::{CLUSTER_DOMAIN_ANNOTATION, IN_MESH_ANNOTATION, KUBE_SYSTEM},
         workload_entry::pod_label,
     },
 };
@@ -113,6 +113,9 @@ impl Object {
             }
             if (resource.id.kind, &*resource.id.name) == (Kind::Namespace, KUBE_SYSTEM) {
                 resource.annotations.insert(CLUSTER_DOMAIN_ANNOTATION.to_owned(), settings.domain.to_string());
+            }
+            if resource.id.kind == Kind::Namespace && settings.proxies.labels().add_to_mesh(&object["metadata"]) {
+                resource.annotations.insert(IN_MESH_ANNOTATION.to_owned(), "true".to_owned());
             }
             resource
         });

@@ -1,4 +1,4 @@
-//! Adds the sidecar to a pod: a pure function of the pod and its namespace.
+//! Adds the sidecar to a pod: a pure function of the pod, its namespace and the mesh's settings.
 //!
 //! - The first init container redirects the pod's traffic, and the second is the sidecar. So all others are in the
 //!   mesh.
@@ -20,8 +20,9 @@ use types::pod::{CONTAINER, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, STATUS_PO
 
 use crate::{
     annotations::{Annotations, InvalidValue, boolean},
+    istio,
     json::{add_named, items, pick, text},
-    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, PROXY_GATE, REDIRECT, RULES_GATE},
+    names::{INJECT_LABEL, ISTIO_CONTAINER, ISTIO_INJECT_LABEL, PROXY_GATE, REDIRECT, RULES_GATE},
     node, proxy_container,
     proxy_flags::{self, PROBE_KINDS, Probe},
     proxy_resources::{ProxyResources, is_guaranteed_by_containers},
@@ -62,6 +63,8 @@ pub(super) struct Injector<'a> {
     pub(super) namespace: Value,
     /// The bounds that the namespace sets for each container.
     pub(super) bounds: Vec<LimitRangeItem>,
+    /// Whether the `MeshConfig` trusts Istio's CA. A pod then gets the label by which Istio's proxies use mTLS to it.
+    pub(super) is_beside_istio: bool,
 }
 
 /// A pod after injection. It is unchanged if it gets no sidecar.
@@ -71,7 +74,19 @@ pub(super) struct InjectedPod {
     pub(super) warnings: Vec<String>,
 }
 
-impl Injector<'_> {
+/// Why a pod with Istio's proxy would be rejected if it was created with our sidecar instead. `namespace`: the
+/// `metadata` of its namespace.
+pub(crate) fn rejection_after_move(pod: &Value, namespace: &Value, settings: &Settings) -> Option<String> {
+    let injector = Injector::new(settings, namespace.clone());
+    injector.inject(&istio::before_injection(pod)).err().map(|error| error.to_string())
+}
+
+impl<'a> Injector<'a> {
+    /// An injector for a namespace without bounds, in a mesh that is not beside Istio.
+    pub(super) fn new(settings: &'a Settings, namespace: Value) -> Self {
+        Self { settings, namespace, bounds: Vec::new(), is_beside_istio: false }
+    }
+
     /// `pod` may also be a pod template.
     pub(super) fn inject(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
         // Assigning to a field of a `Value` panics unless that is an object or null. This checks all types.
@@ -87,6 +102,7 @@ impl Injector<'_> {
         if pod["spec"]["hostNetwork"] == true {
             return Ok(InjectedPod { pod, warnings: vec![HOST_NETWORK_WARNING.to_owned()] });
         }
+        self.check_single_proxy(&pod)?;
         let annotations = Annotations::of_pod(&pod["metadata"]["annotations"])?;
         let is_proxyless = annotations.is_proxyless;
         let standard = text(&self.namespace["labels"][ENFORCE_LABEL]);
@@ -132,6 +148,7 @@ impl Injector<'_> {
         self.add_pull_secrets(spec);
         if !is_proxyless {
             check_supported(&pod)?;
+            self.label_for_istio(&mut pod);
         }
         Ok(InjectedPod { pod, warnings })
     }
@@ -151,6 +168,7 @@ impl Injector<'_> {
         if pod["spec"]["hostNetwork"] == true {
             return Ok(InjectedPod { pod, warnings: vec![HOST_NETWORK_WARNING.to_owned()] });
         }
+        self.check_single_proxy(&pod)?;
         check_supported(&pod)?;
         let mut warnings = self.settings.warnings("Pod", &pod);
         if !Annotations::of_pod(&pod["metadata"]["annotations"])?.resources.limits.is_empty() {
@@ -169,7 +187,20 @@ impl Injector<'_> {
         spec["initContainers"] = [gate].into_iter().chain(init).collect();
         delay_termination(spec);
         self.add_pull_secrets(spec);
+        self.label_for_istio(&mut pod);
         Ok(InjectedPod { pod, warnings })
+    }
+
+    /// If Istio's injector runs after ours, the API server calls ours again. So this check sees each pod in its final
+    /// form.
+    fn check_single_proxy(&self, pod: &Value) -> Result<(), InjectionError> {
+        istio::second_proxy_error(pod, &self.namespace).map_or(Ok(()), |error| Err(InjectionError::Unsupported(error)))
+    }
+
+    fn label_for_istio(&self, pod: &mut Value) {
+        if self.is_beside_istio {
+            istio::add_mtls_label(pod);
+        }
     }
 
     fn add_pull_secrets(&self, spec: &mut Value) {
@@ -283,7 +314,7 @@ impl Injector<'_> {
 /// Removes the container `istio-proxy` with the image `auto`, by which users of Istio tune a sidecar, and returns its
 /// resources. As the only container it stays: that pod is a gateway.
 fn take_istio_proxy(pod: &mut Value, warnings: &mut Vec<String>) -> Result<ProxyResources, serde_json::Error> {
-    let is_override = |container: &mut Value| container["name"] == "istio-proxy" && container["image"] == "auto";
+    let is_override = |container: &mut Value| container["name"] == ISTIO_CONTAINER && container["image"] == "auto";
     let found = [("initContainers", 1), ("containers", 2)].into_iter().find_map(|(list, length_min)| {
         let list = pod["spec"].get_mut(list)?.as_array_mut().filter(|list| list.len() >= length_min)?;
         list.extract_if(.., is_override).next()

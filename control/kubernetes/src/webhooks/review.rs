@@ -9,7 +9,7 @@ use super::inject::{InjectedPod, InjectionError, Injector};
 use crate::{
     annotations::Annotations,
     json::{items, text},
-    names::{REDIRECT, RULES_GATE},
+    names::{INJECT_LABEL, REDIRECT, RULES_GATE, SERVER},
     node,
     settings::Settings,
     syncer, unsupported,
@@ -72,6 +72,29 @@ pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionRespons
     review.warnings.extend(settings.warnings(text(&object["kind"]), object));
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
     AdmissionResponse { denial, warnings: review.warnings, patch: None }
+}
+
+/// As [`validate`], for a namespace that belongs to Istio. What the mesh would reject is only a warning there.
+pub(super) fn advise(request: &Value, settings: &Settings) -> AdmissionResponse {
+    let object = &request["object"];
+    let mut response = validate(request, settings);
+    if object["apiVersion"] == "v1" {
+        // The labels and annotations of these objects are meant for Istio, and have their effect there.
+        response.warnings.clear();
+    }
+    // The mesh's own kinds mean nothing to Istio, and a pod's ephemeral containers are checked only if it has our
+    // proxy.
+    if object["kind"] != "Pod" && !text(&object["apiVersion"]).starts_with("meshstore.io/") {
+        let errors = response.denial.take().unwrap_or_default();
+        let warning = |error| format!("meshstore will reject this once the namespace has moved from Istio: {error}");
+        response.warnings.extend(errors.lines().map(warning));
+    }
+    if object["spec"]["gatewayClassName"] == SERVER {
+        response.warnings.push(format!(
+            "meshstore deploys no gateway in a namespace that belongs to Istio: label the namespace {INJECT_LABEL}=enabled"
+        ));
+    }
+    response
 }
 
 /// An ephemeral container is added to a running pod, so injection has not checked its user.
@@ -156,6 +179,19 @@ mod tests {
     }
 
     #[test]
+    fn a_namespace_of_istio_gets_warnings_instead_of_a_denial() {
+        let advise = |object| advise(&json!({"operation": "CREATE", "object": object}), &Settings::default());
+        let unsupported = advise(route(&json!({"hostz": ["web"]})));
+        assert!(unsupported.denial.is_none() && unsupported.warnings[0].contains("hostz"), "{unsupported:?}");
+        let metadata = json!({"name": "shop", "labels": {"istio-injection": "enabled"}});
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        assert_eq!(advise(namespace), AdmissionResponse::default());
+        let mut own = route(&json!({"limitz": []}));
+        (own["apiVersion"], own["kind"]) = (json!("meshstore.io/v1"), json!("RateLimit"));
+        assert!(advise(own).denial.is_some());
+    }
+
+    #[test]
     fn a_new_ephemeral_container_cannot_be_the_user_of_the_proxy() {
         let debug = json!([{"name": "debug", "securityContext": {"runAsUser": types::pod::NODE_PROXY_UIDS.start()}}]);
         let pod = |init: &str| json!({"spec": {"initContainers": [{"name": init}], "ephemeralContainers": debug}});
@@ -183,7 +219,7 @@ mod tests {
 
     #[test]
     fn the_patch_makes_the_injected_pod_and_a_reinvocation_has_none() {
-        let injector = Injector { settings: &Settings::default(), namespace: Value::Null, bounds: Vec::new() };
+        let injector = Injector::new(&Settings::default(), Value::Null);
         let mut pod =
             json!({"spec": {"initContainers": [{"name": "migrate", "future": 1}], "containers": [{"name": "web"}]}});
         let expected = injector.inject(&pod).unwrap().pod;
@@ -196,11 +232,7 @@ mod tests {
 
     #[test]
     fn a_workload_gets_the_rejection_of_its_pods_as_a_warning() {
-        let injector = Injector {
-            settings: &Settings::default(),
-            namespace: json!({"labels": {ENFORCE_LABEL: "baseline"}}),
-            bounds: Vec::new(),
-        };
+        let injector = Injector::new(&Settings::default(), json!({"labels": {ENFORCE_LABEL: "baseline"}}));
         let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
             let response = warn_of_template(&json!({"object": {"spec": spec}}), &injector);

@@ -1,6 +1,11 @@
 //! Computes our entries in the status of each custom resource. It does no I/O.
 
-use compiler::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, missing_secrets, recording};
+use std::collections::BTreeMap;
+
+use compiler::{
+    CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, istio_namespaces::is_left_to_istio,
+    missing_secrets, recording,
+};
 use resources::{
     Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
@@ -63,8 +68,17 @@ pub(super) type ProgressOf<'a> = &'a dyn Fn(&ObjectKey, &[i64]) -> Progress;
 /// Plans the objects of `view`, in their order. `now`: the time of a transition.
 pub(super) fn plan_all(compiled: &CompiledMesh, view: &StatusView, progress: ProgressOf<'_>, now: &str) -> Vec<Plan> {
     let planner = Planner { compiled, conditions: Conditions::new(compiled), view, progress, now };
+    // The answer may depend on all pods of a namespace, so it is computed once for all of its objects.
+    let mut of_istio = BTreeMap::new();
     let plan = |(name, entry): &(ObjectKey, Entry)| {
-        let (plan, reads) = recording(|| planner.plan(name, entry));
+        let namespace = if name.source == Source::Kind(Kind::Namespace) { &name.name } else { &name.namespace };
+        let (is_of_istio, namespace_reads) = of_istio
+            .entry(namespace.clone())
+            .or_insert_with(|| recording(|| is_left_to_istio(&compiled.snapshot, namespace)));
+        let (plan, reads) = recording(|| {
+            namespace_reads.record_read();
+            planner.plan(name, entry, *is_of_istio)
+        });
         Plan { reads, ..plan }
     };
     view.entries.iter().map(plan).collect()
@@ -79,7 +93,11 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn plan(&self, name: &ObjectKey, entry: &Entry) -> Plan {
+    /// `is_of_istio`: whether the object's namespace belongs to Istio.
+    fn plan(&self, name: &ObjectKey, entry: &Entry, is_of_istio: bool) -> Plan {
+        if is_of_istio && !name.source.can_name_the_mesh() {
+            return Plan { write: self.withdrawal(name, entry), ..Plan::default() };
+        }
         let ObjectDetails::Custom(custom) = &entry.object.details else {
             return Plan { events: Event::all_of(name, entry), ..Plan::default() };
         };
@@ -95,7 +113,7 @@ impl Planner<'_> {
             };
         };
         let id = crate::syncer::kinds::stored_id(kind, &name.namespace, &name.name);
-        let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom };
+        let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom, is_of_istio };
         if matches!(kind, Kind::Ingress | Kind::IngressClass) {
             return self.plan_ingress(name, &custom_resource);
         }
@@ -124,6 +142,18 @@ impl Planner<'_> {
             set(&mut ours, condition(custom, "Ignored", "True", "UnsupportedMetadata", ignored));
         }
         Plan { write: self.update(name, entry, custom, ours), ..plan }
+    }
+
+    /// Removes the status that an object has got before its namespace was moved back to Istio. The other conditions of
+    /// the Gateway API have the same types as ours, but may be istiod's.
+    fn withdrawal(&self, name: &ObjectKey, entry: &Entry) -> Option<StatusUpdate> {
+        let ObjectDetails::Custom(custom) = &entry.object.details else { return None };
+        let none = match name.source {
+            Source::Kind(Kind::BackendTlsPolicy) => json!({"ancestors": []}),
+            source if source.group().ends_with(".istio.io") => json!({"conditions": []}),
+            _ => return None,
+        };
+        self.update(name, entry, custom, none)
     }
 
     /// An Event for each Secret that the servers may not read. The configuration knows only that such a Secret is
@@ -207,6 +237,8 @@ struct CustomResource<'a> {
     id: Id,
     entry: &'a Entry,
     custom: &'a CustomResourceDetails,
+    /// Whether its namespace belongs to Istio.
+    is_of_istio: bool,
 }
 
 impl CustomResource<'_> {
@@ -229,7 +261,9 @@ impl CustomResource<'_> {
     }
 
     fn is_our_parent(&self, parent: &Value) -> bool {
-        self.parent_id(parent).is_some_and(|id| is_served(self.compiled, &id))
+        // In Istio's namespaces, a route of a Service is istiod's. Only a route that names our Gateway is ours.
+        let is_eligible = |id: &Id| !self.is_of_istio || id.kind.group() == GROUP;
+        self.parent_id(parent).is_some_and(|id| is_eligible(&id) && is_served(self.compiled, &id))
     }
 
     fn parent_id(&self, parent: &Value) -> Option<Id> {

@@ -180,3 +180,59 @@ fn a_secret_outside_the_listed_namespaces_gets_an_event() {
         assert_eq!(format!("{:?}", plans[0].events).contains("rbac.namespaces"), is_reported, "{namespaces}");
     }
 }
+
+/// A reconciliation in a cluster with istiod, where the namespace `shop` has these labels.
+fn reconcile_beside_istiod(labels: &Value, objects: &[(Source, &Value)]) -> Reconciliation {
+    let namespace = |name: &str, labels: &Value| json!({"metadata": {"name": name, "uid": name, "labels": labels}});
+    let namespaces = [namespace("kube-system", &json!({})), namespace("shop", labels)];
+    let mut istiod = object("istiod-1-32", &json!({"ports": [{"port": 15_012}]}));
+    istiod["metadata"]["namespace"] = json!("istio-system");
+    let namespaces = namespaces.iter().map(|one| (Source::Kind(Kind::Namespace), one));
+    let all: Vec<_> = namespaces.chain([(Source::Kind(Kind::Service), &istiod)]).chain(objects.to_vec()).collect();
+    reconcile(&all, 1, "now")
+}
+
+#[test]
+fn a_namespace_of_istio_gets_no_status_until_it_has_our_label_or_our_pod() {
+    let policy = object("policy", &json!({"mtls": {"mode": "STRICT"}}));
+    let route = object("route", &json!({"parentRefs": [{"group": "", "kind": "Service", "name": "web"}]}));
+    let edge = gateway("edge", "meshstore");
+    let of_istio = pod("theirs", &json!({"containers": [{"name": "istio-proxy", "image": "proxyv2"}]}));
+    let ours = pod("ours", &json!({"initContainers": [{"name": types::pod::CONTAINER}]}));
+    for (labels, pod, expected) in [
+        (json!({"istio-injection": "enabled"}), &of_istio, 0),
+        (json!({"istio-injection": "enabled"}), &ours, 3),
+        (json!({"meshstore.io/inject": "enabled"}), &of_istio, 3),
+    ] {
+        let objects = [
+            (Source::Kind(Kind::PeerAuthentication), &policy),
+            (Source::Kind(Kind::HttpRoute), &route),
+            (GATEWAY, &edge),
+            (Source::Pod, pod),
+        ];
+        let Reconciliation { writes, events, .. } = reconcile_beside_istiod(&labels, &objects);
+        assert_eq!(writes.len(), expected, "{labels} {pod}");
+        assert!(expected > 0 || events.is_empty(), "{events:?}");
+    }
+}
+
+#[test]
+fn a_namespace_that_has_moved_back_loses_only_our_status() {
+    let source = Source::Kind(Kind::PeerAuthentication);
+    let mut policy = object("a", &json!({"mtls": {"mode": "STRICT"}}));
+    let of_istiod = json!({"conditions": [{"type": "PassedAnalysis", "status": "True"}]});
+    policy["status"] = of_istiod.clone();
+    policy["status"] = reconcile(&[(source, &policy)], 1, "now").writes.remove(0).merged;
+    policy["status"] = reconcile_beside_istiod(&json!({}), &[(source, &policy)]).writes.remove(0).merged;
+    assert_eq!(policy["status"], of_istiod);
+    assert!(reconcile_beside_istiod(&json!({}), &[(source, &policy)]).writes.is_empty());
+}
+
+#[test]
+fn a_route_in_a_namespace_of_istio_gets_the_status_of_our_gateway() {
+    let mut edge = gateway("edge", "meshstore");
+    edge["metadata"]["namespace"] = json!("istio-system");
+    let route = object("route", &json!({"parentRefs": [{"name": "edge", "namespace": "istio-system"}]}));
+    let plan = reconcile_beside_istiod(&json!({}), &[(GATEWAY, &edge), (Source::Kind(Kind::HttpRoute), &route)]);
+    assert!(plan.writes.iter().any(|write| write.name.name == "route"), "{plan:?}");
+}

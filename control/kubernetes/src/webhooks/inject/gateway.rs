@@ -13,13 +13,12 @@ use super::{InjectedPod, InjectionError, Injector};
 use crate::{
     annotations::Annotations,
     json::{add_named, items, text},
-    names::{DEFAULT_CONTAINER_ANNOTATION, TEMPLATES_ANNOTATION},
+    names::{DEFAULT_CONTAINER_ANNOTATION, ISTIO_CONTAINER, TEMPLATES_ANNOTATION},
     node::has_container,
     proxy_container, proxy_flags,
     proxy_resources::ProxyResources,
 };
 
-const ISTIO_CONTAINER: &str = "istio-proxy";
 /// Prometheus finds Envoy's metrics by this declared port, at which our proxy does not listen.
 const ENVOY_METRICS_PORT: u16 = 15_090;
 /// The fields of the placeholder that depend on the programs in Istio's image.
@@ -150,7 +149,7 @@ mod tests {
     use crate::{settings::Settings, webhooks::inject::ENFORCE_LABEL};
 
     fn injector(settings: &Settings) -> Injector<'_> {
-        Injector { settings, namespace: json!({"labels": {ENFORCE_LABEL: "restricted"}}), bounds: Vec::new() }
+        Injector::new(settings, json!({"labels": {ENFORCE_LABEL: "restricted"}}))
     }
 
     fn minimal_pod() -> Value {

@@ -6,7 +6,7 @@ fn inject_under(standard: Option<&str>, pod: &Value) -> Result<InjectedPod, Inje
     let settings = Settings { image: "meshstore:1".to_owned(), ..Settings::default() };
     let namespace =
         json!({"labels": {ENFORCE_LABEL: standard}, "annotations": {"sidecar.istio.io/proxyMemory": "64Mi"}});
-    Injector { settings: &settings, namespace, bounds: Vec::new() }.inject(pod)
+    Injector::new(&settings, namespace).inject(pod)
 }
 
 fn injected(pod: &Value) -> Value {
@@ -165,7 +165,7 @@ fn a_rejection_says_why() {
 
 #[test]
 fn both_modes_refuse_windows_and_warn_of_the_host_network() {
-    let injector = Injector { settings: &Settings::default(), namespace: Value::Null, bounds: Vec::new() };
+    let injector = Injector::new(&Settings::default(), Value::Null);
     let admit = |pod: &Value| [injector.inject(pod), injector.add_proxy_gate(pod)];
     for outcome in admit(&json!({"spec": {"os": {"name": "windows"}, "containers": []}})) {
         assert!(outcome.unwrap_err().to_string().contains("Windows"));
@@ -214,8 +214,7 @@ fn injected_resources(pod: &Value, bound: &Value) -> (Value, Vec<String>) {
     let settings =
         Settings { proxies: json!({"sidecar": sidecar}).to_string().parse().unwrap(), ..Settings::default() };
     let bounds = vec![LimitRangeItem::deserialize(bound).unwrap()];
-    let InjectedPod { pod, warnings } =
-        Injector { settings: &settings, namespace: json!({}), bounds }.inject(pod).unwrap();
+    let InjectedPod { pod, warnings } = Injector { bounds, ..Injector::new(&settings, json!({})) }.inject(pod).unwrap();
     let init = &pod["spec"]["initContainers"];
     assert_eq!(init[0]["resources"], init[1]["resources"]);
     (init[1]["resources"].clone(), warnings)
@@ -279,11 +278,7 @@ fn prometheus_scrapes_the_application_through_the_sidecar() {
 #[test]
 fn with_the_node_agent_no_container_is_privileged_and_a_sidecar_wins() {
     let settings = Settings { proxies: r#"{"nodeAgent": {"enabled": true}}"#.parse().unwrap(), ..Settings::default() };
-    let injector = Injector {
-        settings: &settings,
-        namespace: json!({"labels": {ENFORCE_LABEL: "restricted"}}),
-        bounds: Vec::new(),
-    };
+    let injector = Injector::new(&settings, json!({"labels": {ENFORCE_LABEL: "restricted"}}));
     let gate = |pod: &Value| injector.add_proxy_gate(pod).unwrap().pod;
     let plain = with_metadata(&json!({}));
     let gated = gate(&plain);
@@ -295,4 +290,48 @@ fn with_the_node_agent_no_container_is_privileged_and_a_sidecar_wins() {
     assert_eq!(names(&with_sidecar["spec"]["initContainers"]), [RULES_GATE, CONTAINER]);
     assert!(!with_sidecar.to_string().contains("NET_ADMIN"));
     assert_eq!(gate(&with_sidecar), with_sidecar);
+}
+
+#[test]
+fn beside_istio_a_pod_with_a_proxy_gets_the_label_for_mtls() {
+    let settings = Settings::default();
+    let plain = with_metadata(&json!({}));
+    let opted_out = with_metadata(&json!({"labels": {"security.istio.io/tlsMode": "disabled"}}));
+    let proxyless = with_metadata(&json!({"annotations": {"inject.istio.io/templates": "grpc-agent"}}));
+    for (pod, is_beside_istio, expected) in [(&plain, true, true), (&plain, false, false), (&opted_out, true, false)] {
+        let injector = Injector { is_beside_istio, ..Injector::new(&settings, Value::Null) };
+        for injected in [injector.inject(pod), injector.add_proxy_gate(pod)] {
+            assert_eq!(istio::has_mtls_label(&injected.unwrap().pod), expected, "{pod}");
+        }
+    }
+    let injector = Injector { is_beside_istio: true, ..Injector::new(&settings, Value::Null) };
+    assert!(!istio::has_mtls_label(&injector.inject(&proxyless).unwrap().pod));
+}
+
+#[test]
+fn a_pod_never_gets_both_sidecars_in_either_order_of_the_injectors() {
+    let settings = Settings::default();
+    let injector = Injector::new(&settings, json!({"labels": {"istio-injection": "enabled"}}));
+    let by_istio = |mut pod: Value| {
+        add_named(&mut pod["spec"]["containers"], json!({"name": ISTIO_CONTAINER, "image": "istio/proxyv2"}));
+        pod
+    };
+    let plain = with_metadata(&json!({}));
+    for inject in [Injector::inject, Injector::add_proxy_gate] {
+        let ours_first = inject(&injector, &plain).unwrap().pod;
+        for pod in [by_istio(plain.clone()), by_istio(ours_first)] {
+            let rejection = inject(&injector, &pod).unwrap_err().to_string();
+            assert!(rejection.contains("remove the label istio-injection"), "{rejection}");
+        }
+    }
+}
+
+#[test]
+fn a_pod_of_istio_is_checked_as_if_it_had_moved() {
+    let init = json!([{"name": "istio-validation", "securityContext": {"runAsUser": PROXY_UID}}]);
+    let sidecar = json!({"name": ISTIO_CONTAINER, "image": "proxyv2", "securityContext": {"runAsUser": PROXY_UID}});
+    let pod = json!({"spec": {"initContainers": init, "containers": [{"name": "web"}, sidecar]}});
+    let rejection = |namespace: Value| rejection_after_move(&pod, &namespace, &Settings::default());
+    assert_eq!(rejection(json!({"labels": {"istio-injection": "enabled"}})), None);
+    assert!(rejection(json!({"labels": {ENFORCE_LABEL: "restricted"}})).unwrap().contains("nodeAgent.enabled"));
 }
