@@ -32,7 +32,7 @@ use types::{
 use crate::{
     annotations::{PROXY_CONFIG, drain_time},
     json::items,
-    names::INJECT_LABEL,
+    names::{INJECT_LABEL, ISTIO_INJECT_LABEL},
     proxy_container, proxy_flags,
     proxy_resources::ProxyResources,
     settings::Settings,
@@ -135,6 +135,7 @@ impl Manifests {
         });
 
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
+        labels.insert(ISTIO_INJECT_LABEL.to_owned(), "false".to_owned());
         let proxy_config = patches.pod_annotation(PROXY_CONFIG).or(annotations.get(PROXY_CONFIG).map(String::as_str));
         let own_drain_time = proxy_config.and_then(drain_time);
         let grace_period = own_drain_time.or(deployed.drain_time).unwrap_or(DRAIN_TIME_DEFAULT) + GRACE_BEYOND_DRAIN;

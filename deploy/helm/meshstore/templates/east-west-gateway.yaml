@@ -59,7 +59,7 @@ spec:
     matchLabels: {{ toJson $selected }}
   template:
     metadata:
-      labels: {{- merge (dict "meshstore.io/inject" "disabled") $selected .Values.commonLabels | toYaml | nindent 8 }}
+      labels: {{- merge (dict "meshstore.io/inject" "disabled" "sidecar.istio.io/inject" "false") $selected .Values.commonLabels | toYaml | nindent 8 }}
       {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "15021" "prometheus.io/path" "/stats/prometheus" }}
       annotations: {{- merge dict .Values.commonAnnotations $scrape | toYaml | nindent 8 }}
     spec:

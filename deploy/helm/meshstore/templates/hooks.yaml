@@ -92,7 +92,7 @@ spec:
   activeDeadlineSeconds: 600
   template:
     metadata:
-      labels: {{- toYaml $labels | nindent 8 }}
+      labels: {{- merge (dict "sidecar.istio.io/inject" "false") $labels | toYaml | nindent 8 }}
       {{- with $.Values.commonAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -85,7 +85,7 @@ spec:
     matchLabels: {{ toJson $selected }}
   template:
     metadata:
-      labels: {{- merge dict $selected .Values.commonLabels | toYaml | nindent 8 }}
+      labels: {{- merge (dict "sidecar.istio.io/inject" "false") $selected .Values.commonLabels | toYaml | nindent 8 }}
       {{- with .Values.commonAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -87,7 +87,7 @@ spec:
   template:
     metadata:
       {{- $selected := dict "app.kubernetes.io/name" "meshstore" "app.kubernetes.io/component" "server" }}
-      labels: {{- merge $selected $server.podLabels .Values.commonLabels | toYaml | nindent 8 }}
+      labels: {{- merge (dict "sidecar.istio.io/inject" "false") $selected $server.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
       annotations: {{- merge dict $server.podAnnotations .Values.commonAnnotations $scrape | toYaml | nindent 8 }}
     spec:
