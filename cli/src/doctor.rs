@@ -35,7 +35,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// On any host, it checks the kernel, nft, DNS, ports and systemd units. On a joined host, it also checks the
 /// connection to each server, the clock and the host's certificate. With a user's credentials, it checks how the
-/// cluster is set up, and whether the mesh has problems. The exit code is 1 if it finds an error.
+/// cluster is set up, and whether the mesh has problems. Beside Istio, it checks that the meshes trust each other. The
+/// exit code is 1 if it finds an error.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore doctor
@@ -124,7 +125,10 @@ impl Args {
         }
         let mut reachable = None;
         match client {
-            Ok(client) => results.extend(cluster::check(&self.admin, reachable.insert(client)).await),
+            Ok(client) => {
+                results.extend(Box::pin(platform::check_istio(&self.admin, &client)).await);
+                results.extend(cluster::check(&self.admin, reachable.insert(client)).await);
+            }
             Err(failure) if has_user => results.push(CheckResult::failed("cluster", failure)),
             Err(_) => results.push(CheckResult::skipped("cluster", "this user has no context and no credentials")),
         }

@@ -195,7 +195,9 @@ impl InstallArgs {
         plan.apply(&cluster, self.timeout, &report).await?;
         let mut out = io::stdout();
         writeln!(out, "\nThe mesh is ready.")?;
-        if plan.is_new && plan.values["mtls"] == "strict" {
+        if plan.is_new && plan.precheck.has_istio {
+            writeln!(out, "The PeerAuthentications of Istio apply to this mesh, too.")?;
+        } else if plan.is_new && plan.values["mtls"] == "strict" {
             writeln!(out, "mTLS is STRICT: a pod with a sidecar rejects plaintext.")?;
         } else if plan.is_new {
             writeln!(out, "mTLS is PERMISSIVE. Once all callers have sidecars, apply a STRICT PeerAuthentication.")?;
@@ -207,6 +209,14 @@ impl InstallArgs {
             return Ok(writeln!(
                 out,
                 "A sidecar keeps its image until its pod is replaced: 'kubectl rollout restart'."
+            )?);
+        }
+        if plan.precheck.has_istio {
+            return Ok(writeln!(
+                out,
+                "Istio keeps its namespaces. Before you move one, follow docs/migration/istio-kubernetes.md:
+  meshstore doctor          # checks the trust between the meshes
+  meshstore mesh analyze    # says what would stop the move of each namespace"
             )?);
         }
         Ok(writeln!(

@@ -165,6 +165,12 @@ impl AdminFlags {
         self.kubernetes.get()
     }
 
+    /// The Kubernetes cluster of that mesh.
+    pub(crate) async fn cluster(&self) -> Option<kubernetes::install::Cluster> {
+        self.kubernetes()?;
+        kubernetes::install::Cluster::open(None, self.context_name()).await.ok()
+    }
+
     /// Whether to look for the mesh by the kubeconfig. `--context` overrides the variables and `./credentials`.
     pub(crate) fn uses_kubeconfig(&self) -> Result<bool, Failure> {
         if self.mesh_context()?.is_some() {

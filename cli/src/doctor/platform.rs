@@ -1,13 +1,19 @@
 //! Checks the Kubernetes cluster of the kubeconfig. These checks need no running server, so they can say why none
 //! starts.
 
+use std::time::Duration;
+
+use client::Client;
 use kubernetes::install::{Cluster, Finding, InstallError};
 use tokio::time::timeout;
 
 use super::{CHECK_TIMEOUT, CheckResult};
-use crate::mesh::AdminFlags;
+use crate::{failure::Failure, mesh::AdminFlags};
 
 const CHECK: &str = "kubernetes";
+const ISTIO_CHECK: &str = "istio";
+/// That check gets a certificate, and lists all pods.
+const ISTIO_TIMEOUT: Duration = Duration::from_secs(30);
 const IS_SPREAD: &str = "no node or zone holds most of several servers";
 
 /// Empty if the user has named another mesh, or has no usable kubeconfig. In a server's pod, only the spread is
@@ -30,15 +36,41 @@ pub(super) async fn check(admin: &AdminFlags) -> Vec<CheckResult> {
     of_platform
 }
 
+/// Checks the trust between the mesh and an Istio in its cluster. Empty if there is no Istio.
+pub(super) async fn check_istio(admin: &AdminFlags, client: &Client) -> Vec<CheckResult> {
+    let checking = async {
+        let Some(cluster) = admin.cluster().await else { return Ok(None) };
+        if !cluster.has_istio().await? {
+            return Ok(None);
+        }
+        // The cached certificate may be from before a rotation of the CA.
+        admin.renewed_client(client).await?;
+        let own = admin.credentials()?.svid().ok_or_else(|| Failure::error("this user has no certificate"))?;
+        Ok::<_, Failure>(Some(cluster.check_istio_trust(&own).await?))
+    };
+    match timeout(ISTIO_TIMEOUT, checking).await {
+        Ok(Ok(None)) => Vec::new(),
+        Ok(Ok(Some(findings))) => {
+            let trusted = CheckResult::ok(ISTIO_CHECK, "Istio and this mesh trust each other's workloads");
+            trusted.unless(findings.into_iter().map(|finding| result(ISTIO_CHECK, finding)))
+        }
+        Ok(Err(failure)) => vec![CheckResult::skipped(ISTIO_CHECK, failure.text)],
+        Err(_) => vec![CheckResult::skipped(ISTIO_CHECK, format!("it has not finished within {ISTIO_TIMEOUT:?}"))],
+    }
+}
+
+fn result(check: &'static str, Finding { is_error, message, fix }: Finding) -> CheckResult {
+    if is_error { CheckResult::error(check, message, fix) } else { CheckResult::warning(check, message, fix) }
+}
+
 async fn results(
     success: &str,
     checking: impl Future<Output = Result<Vec<Finding>, InstallError>>,
 ) -> Vec<CheckResult> {
-    let result = |Finding { is_error, message, fix }: Finding| {
-        if is_error { CheckResult::error(CHECK, message, fix) } else { CheckResult::warning(CHECK, message, fix) }
-    };
     match timeout(CHECK_TIMEOUT, checking).await {
-        Ok(Ok(findings)) => CheckResult::ok(CHECK, success).unless(findings.into_iter().map(result)),
+        Ok(Ok(findings)) => {
+            CheckResult::ok(CHECK, success).unless(findings.into_iter().map(|finding| result(CHECK, finding)))
+        }
         Ok(Err(error)) => vec![CheckResult::skipped(CHECK, error)],
         Err(_) => {
             vec![CheckResult::skipped(CHECK, format!("the API server has not responded within {CHECK_TIMEOUT:?}"))]

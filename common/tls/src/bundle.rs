@@ -74,6 +74,11 @@ impl TrustBundle {
         self.roots.iter().any(|root| peer::parse(root).is_ok_and(|root| root.subject() == root.issuer()))
     }
 
+    /// Whether it has all CAs of `other`. A CA that was signed again with the same key counts as the same.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.trust_domain == other.trust_domain && other.root_ids.iter().all(|id| self.root_ids.contains(id))
+    }
+
     /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same
     /// for all.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {

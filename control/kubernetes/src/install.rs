@@ -10,6 +10,7 @@ mod chart;
 mod cluster;
 mod failures;
 mod helm_hook;
+mod istio_trust;
 mod platform;
 mod precheck;
 mod proxy_log;
@@ -42,7 +43,7 @@ use crate::{
     api_call::call,
     json::text,
     names::{CA_SECRET, PROXY_GATE, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
-    settings::ProxyValues,
+    settings::{ProxyValues, Settings},
 };
 
 /// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an
@@ -83,7 +84,12 @@ impl Plan {
         let mut chosen = installed.clone().unwrap_or_default().merge(given);
         let proxies: ProxyValues =
             serde_json::from_value(chosen.complete()?).map_err(|error| InstallError::Values(error.to_string()))?;
-        let precheck = Precheck::run(cluster, &namespace, proxies.labels()).await?;
+        let settings = Settings { namespace: namespace.clone(), proxies, ..Settings::default() };
+        let precheck = Precheck::run(cluster, &settings).await?;
+        let rejected = precheck.rejected();
+        if !rejected.is_empty() {
+            return Err(InstallError::Rejected(rejected));
+        }
         if chosen.0["mtls"].is_null() {
             // STRICT would cut off the callers that run already, until they get sidecars.
             chosen.0["mtls"] = json!(if precheck.has_workloads { "permissive" } else { "strict" });
@@ -92,7 +98,7 @@ impl Plan {
         own["metadata"]["annotations"] = json!({VALUES_ANNOTATION: chosen.0.to_string()});
         // Any other namespace may have other pods, too.
         if namespace == SYSTEM_NAMESPACE {
-            let standard = if proxies.node_agent.enabled { "privileged" } else { "restricted" };
+            let standard = if settings.proxies.node_agent.enabled { "privileged" } else { "restricted" };
             own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": standard});
         }
         let mut manifests = vec![own];
