@@ -19,6 +19,8 @@ use crate::{
 const FOUND: u8 = 79;
 
 /// Checks files as if they were the whole configuration, or the live mesh
+///
+/// For each namespace that still uses Istio, it says what would stop its move to this mesh.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Messages have the codes of 'istioctl analyze'. The exit code is 79 if one reaches --failure-threshold.
@@ -85,7 +87,12 @@ async fn live_mesh(admin: &AdminFlags) -> Result<LiveMesh, Failure> {
     let response = client.mesh_get(request).await.map_err(failed)?;
     let observed = client.mesh_proxies().await.map_err(failed)?.proxies;
     let proxies = observed.into_iter().filter_map(|proxy| proxy.state).collect();
-    Ok(LiveMesh { response, trust_domain: admin.trust_domain()?, proxies })
+    // Without the permission to read the cluster, the verdicts say that it was not checked.
+    let obstacles = match admin.cluster().await {
+        Some(cluster) => Box::pin(cluster.obstacles()).await.ok().flatten(),
+        None => None,
+    };
+    Ok(LiveMesh { response, trust_domain: admin.trust_domain()?, proxies, obstacles })
 }
 
 fn level(text: &str) -> Result<Level, &'static str> {

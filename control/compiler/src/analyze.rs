@@ -8,6 +8,7 @@
 mod closed;
 mod conflicts;
 mod ingress;
+mod istio_move;
 mod lints;
 mod unenforced;
 
@@ -57,6 +58,9 @@ pub struct LiveMesh {
     pub trust_domain: TrustDomain,
     /// The connected proxies, which name the resources that they cannot enforce.
     pub proxies: Vec<mesh::ProxyState>,
+    /// What would stop a move from Istio, among the objects of the mesh's Kubernetes cluster. The store lacks some of
+    /// them, such as the `EnvoyFilter` resources. `None` if those objects were not read.
+    pub obstacles: Option<Vec<Diagnostic>>,
 }
 
 impl LiveMesh {
@@ -97,8 +101,11 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
         of_proxies = unenforced::check(&live.proxies, &changed.collect());
     }
     input.add_files(parsed, &deleted);
-    let [invalid, warnings] = input.check(live.map(|live| live.trust_domain.clone()));
-    let errors = errors.into_iter().chain(invalid).map(|diagnostic| (diagnostic, Level::Error));
+    let of_istio = istio_move::namespaces(&input.snapshot);
+    let [invalid, mut warnings] = input.check(live.map(|live| live.trust_domain.clone()));
+    errors.extend(invalid);
+    istio_move::add_verdicts(&of_istio, &errors, live.and_then(|live| live.obstacles.as_deref()), &mut warnings);
+    let errors = errors.into_iter().map(|diagnostic| (diagnostic, Level::Error));
     let leveled = |warning: Diagnostic| {
         let level = warning.code.map_or(Level::Warning, level);
         (warning, level)
@@ -222,11 +229,12 @@ fn message(level: Level, diagnostic: Diagnostic) -> Message {
 
 fn level(code: Code) -> Level {
     match code {
-        Code::IngressUnchanged | Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
+        Code::IngressUnchanged | Code::ReadyToMove | Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
         Code::NoEffect
         | Code::IngressDiffers
         | Code::IngressUnserved
         | Code::IgnoredByProxy
+        | Code::MoveBlocked
         | Code::Deprecated
         | Code::NoCaCertificates
         | Code::NoCaCertificatesForPort

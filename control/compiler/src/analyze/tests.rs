@@ -166,7 +166,8 @@ fn files_are_analyzed_on_top_of_the_live_mesh() {
     };
     let response =
         mesh::GetResponse { revision: 2, resources: stored.chain([secret]).map(shown).collect(), ..Default::default() };
-    let live = LiveMesh { response, trust_domain: crate::testing::trust_domain(), proxies: Vec::new() };
+    let live =
+        LiveMesh { response, trust_domain: crate::testing::trust_domain(), proxies: Vec::new(), obstacles: None };
     let deletion = "{apiVersion: v1, kind: Service, metadata: {name: web}, $patch: delete}\n";
     for (text, expected) in
         [(String::new(), "Error IST0101"), (routes("web"), ""), (deletion.to_owned() + &routes("web"), "Error IST0101")]
@@ -261,7 +262,7 @@ fn a_live_mesh_reports_what_its_proxies_cannot_enforce() {
     let id = Id::new(Kind::RateLimit, "default", "strict");
     let resources = vec![mesh::Resource { json: strict(1), ..wire::resource_name(&(&id).into(), 1, 1) }];
     let response = mesh::GetResponse { resources, ..Default::default() };
-    let live = LiveMesh { response, trust_domain, proxies: vec![envoy.clone(), envoy] };
+    let live = LiveMesh { response, trust_domain, proxies: vec![envoy.clone(), envoy], obstacles: None };
     let reports_strict = |text: &str| codes(&analyze(file(text), "default", Some(&live))).contains("IST9005");
     assert!(reports_strict(&strict(1)), "a pipeline also passes its unchanged files");
     assert!(!reports_strict(&strict(2)));

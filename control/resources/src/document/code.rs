@@ -68,4 +68,8 @@ pub enum Code {
     ClosedByProxy = 9005,
     /// A connected proxy cannot enforce a resource, and ignores it.
     IgnoredByProxy = 9006,
+    /// Nothing that was checked stops the move of a namespace from Istio.
+    ReadyToMove = 9007,
+    /// Something stops the move of a namespace from Istio.
+    MoveBlocked = 9008,
 }

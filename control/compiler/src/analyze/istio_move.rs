@@ -1,0 +1,128 @@
+//! Says of each namespace of Istio what would stop its move to this mesh.
+//!
+//! Only what works in Istio and fails here counts. A missing Service, for example, is missing in both meshes.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Code, Diagnostic, ROOT_NAMESPACE,
+    kinds::{
+        namespace::{IN_MESH_ANNOTATION, Namespace},
+        workload_entry::WorkloadEntry,
+    },
+};
+use types::pod::ISTIO_MODE_LABEL;
+
+use crate::mesh::{Snapshot, istio_namespaces::namespace_of};
+
+/// How many resources the verdict of one namespace names. Each of them has a message of its own.
+const NAMED_MAX: usize = 5;
+
+/// The namespaces that have Istio's sidecars, or a label that asks Istio for proxies.
+pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
+    let labelled = snapshot.all::<Namespace>().map(|(stored, _)| &stored.resource).filter(|namespace| {
+        let label = |key| namespace.labels.get(key).map(String::as_str);
+        let is_injected = label("istio-injection").map_or(label("istio.io/rev").is_some(), |value| value == "enabled");
+        (is_injected || label(ISTIO_MODE_LABEL) == Some("ambient"))
+            && !namespace.annotations.contains_key(IN_MESH_ANNOTATION)
+    });
+    let pods = snapshot.all::<WorkloadEntry>().filter(|(_, entry)| entry.has_istio_sidecar());
+    let names = labelled.map(|namespace| &namespace.id.name).chain(pods.map(|(stored, _)| &stored.id().namespace));
+    names.cloned().collect()
+}
+
+/// Adds a verdict to `warnings` for each of `namespaces`. `errors` has the rejections. `of_cluster` has the obstacles
+/// among the objects of Kubernetes, if those were read.
+pub(super) fn add_verdicts(
+    namespaces: &BTreeSet<String>,
+    errors: &[Diagnostic],
+    of_cluster: Option<&[Diagnostic]>,
+    warnings: &mut Vec<Diagnostic>,
+) {
+    if namespaces.is_empty() {
+        return;
+    }
+    let closed = warnings.iter().filter(|warning| warning.code == Some(Code::RouteClosed));
+    let mut obstacles: BTreeSet<_> = errors.iter().chain(closed).map(|found| found.resource.clone()).collect();
+    let unreported = of_cluster.into_iter().flatten().filter(|found| !obstacles.contains(&found.resource));
+    warnings.extend(unreported.map(|found| Diagnostic { code: Some(Code::MoveBlocked), ..found.clone() }));
+    obstacles.extend(of_cluster.into_iter().flatten().map(|found| found.resource.clone()));
+    for namespace in namespaces {
+        // The resources of the root namespace apply to all workloads.
+        let own = obstacles.iter().filter(|resource| [namespace, ROOT_NAMESPACE].contains(&namespace_of(resource)));
+        let (code, message) = verdict(&own.map(String::as_str).collect::<Vec<_>>(), of_cluster.is_some());
+        let resource = format!("Namespace {namespace}");
+        warnings.push(Diagnostic { code: Some(code), resource, message, ..Diagnostic::default() });
+    }
+}
+
+fn verdict(obstacles: &[&str], has_read_cluster: bool) -> (Code, String) {
+    let (named, others) = obstacles.split_at(obstacles.len().min(NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+    if !named.is_empty() {
+        (Code::MoveBlocked, format!("its move from Istio is stopped by {}{more}", named.join(", ")))
+    } else if has_read_cluster {
+        (Code::ReadyToMove, "nothing stops its move from Istio".to_owned())
+    } else {
+        let message = "none of these resources stops its move from Istio; the objects of a cluster were not checked";
+        (Code::ReadyToMove, message.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::{GetResponse, Source};
+
+    use super::*;
+    use crate::{LiveMesh, analyze, testing::trust_domain};
+
+    const NAMESPACES: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: bank, labels: {istio.io/rev: stable}}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: plain}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {istio-injection: enabled}}}
+---
+";
+
+    /// The verdicts of namespaces, in their order.
+    fn verdicts(resources: &str, obstacles: Option<Vec<Diagnostic>>) -> Vec<String> {
+        let source = Source { name: "all.yaml".to_owned(), text: format!("{NAMESPACES}{resources}") };
+        let live =
+            LiveMesh { response: GetResponse::default(), trust_domain: trust_domain(), proxies: Vec::new(), obstacles };
+        let messages = analyze(vec![source], "default", Some(&live)).into_iter();
+        let verdicts = messages.filter(|message| message.diagnostic.resource.starts_with("Namespace"));
+        let verdicts =
+            verdicts.map(|message| format!("{}: {}", message.diagnostic.resource, message.diagnostic.message));
+        verdicts.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn istio(kind: &str, namespace: &str, spec: &str) -> String {
+        let group = if kind == "WasmPlugin" { "extensions.istio.io/v1alpha1" } else { "networking.istio.io/v1alpha3" };
+        format!(
+            "{{apiVersion: {group}, kind: {kind}, metadata: {{name: a, namespace: {namespace}}}, spec: {{{spec}}}}}"
+        )
+    }
+
+    #[test]
+    fn a_rejected_resource_stops_its_own_namespace_or_as_a_mesh_wide_one_all() {
+        for kind in ["VirtualService", "EnvoyFilter", "WasmPlugin"] {
+            let found = verdicts(&istio(kind, "bank", "hostz: []"), None);
+            assert_eq!(found[0], format!("Namespace bank: its move from Istio is stopped by {kind} bank/a"));
+            assert!(found[1].starts_with("Namespace shop: none of these resources") && found.len() == 2, "{found:?}");
+        }
+        let found = verdicts(&istio("EnvoyFilter", ROOT_NAMESPACE, ""), None);
+        assert!(found.iter().all(|verdict| verdict.ends_with("EnvoyFilter istio-system/a")), "{found:?}");
+    }
+
+    #[test]
+    fn a_missing_service_stops_nothing_and_an_object_of_the_cluster_does() {
+        let route = istio("VirtualService", "shop", "hosts: [web], http: [{route: [{destination: {host: web}}]}]");
+        let pod = Diagnostic { resource: "Pod bank/db-*".to_owned(), ..Diagnostic::default() };
+        let expected = [
+            "Namespace bank: its move from Istio is stopped by Pod bank/db-*",
+            "Namespace shop: nothing stops its move from Istio",
+        ];
+        assert_eq!(verdicts(&route, Some(vec![pod])), expected);
+    }
+}
