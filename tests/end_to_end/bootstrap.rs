@@ -66,3 +66,12 @@ async fn no_member_starts_on_the_data_directory_of_etcd() {
     }
     assert_eq!(std::fs::read_dir(data).unwrap().count(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trust_domain_that_cannot_federate_gets_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, credentials] = ["data", "credentials"].map(|name| dir.path().join(name).display().to_string());
+    let flags = ["--trust-domain", "cluster.local", "--data-dir", &data, "--credentials-dir", &credentials];
+    let (succeeded, text) = run(&[&["cluster", "bootstrap"], &flags[..]].concat()).await;
+    assert!(succeeded && text.contains("can never federate"), "{text}");
+}

@@ -12,6 +12,7 @@ use crate::{
     server_flag::default_mesh_address,
     server_unit, token,
 };
+use resources::kinds::config_map::DEFAULT_TRUST_DOMAIN;
 use serde_json::json;
 use server::bootstrap::{self, BootstrapOutput, MtlsMode, Settings};
 use std::{
@@ -136,6 +137,13 @@ impl Args {
                 return Err(failure.hint("give its address: --initial-advertise-peer-urls https://HOST:2380"));
             }
             _ => {}
+        }
+        if self.trust_domain.as_ref().is_some_and(|domain| domain.as_str() == DEFAULT_TRUST_DOMAIN) {
+            writeln!(
+                io::stderr(),
+                "Warning: a mesh with the trust domain {DEFAULT_TRUST_DOMAIN} can never federate with other clusters, and a \
+                 trust domain cannot change.\n  A move from Istio does not need that name: list it in trustDomainAliases."
+            )?;
         }
         Ok(Settings {
             member,
