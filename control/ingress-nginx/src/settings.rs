@@ -128,7 +128,8 @@ honoured! {
     AUTH_SIGNIN: String = guard(Global, "auth-signin", TEMPLATE);
     AUTH_REQUEST_REDIRECT: String = guard(Global, "auth-request-redirect", TEMPLATE).or("$request_uri");
     AUTH_SIGNIN_REDIRECT_PARAM: String = guard(Global, "auth-signin-redirect-param", NAME).or("rd");
-    AUTH_RESPONSE_HEADERS: Vec<String> = guard(Global, "auth-response-headers", COPIED_NAMES);
+    AUTH_RESPONSE_HEADERS: Vec<String> = guard(Global, "auth-response-headers", COPIED_NAMES)
+        .note("`Host`, `Content-Length` and hop-by-hop headers are never copied.");
     AUTH_PROXY_SET_HEADERS: Reference = guard(Annotation, "auth-proxy-set-headers", CONFIG_MAP);
     NO_AUTH_LOCATIONS: Vec<String> = plain(Key, "no-auth-locations", PATHS).note("ACME challenges are always exempt.");
     SATISFY: Satisfy = plain(Annotation, "satisfy", SATISFY).lenient()

@@ -64,11 +64,11 @@ pub(crate) const REWRITE_TARGET: Syntax<String> = Syntax(Value("a URL, or a path
 
 pub(crate) const LIST: Syntax<Vec<String>> = Syntax(Value("a list with commas"), |text| list_of(text, is_line));
 pub(crate) const NAMES: Syntax<Vec<String>> = Syntax(Value("a list of header names"), |text| list_of(text, is_token));
-/// The headers that an authorization service may set.
-pub(crate) const COPIED_NAMES: Syntax<Vec<String>> =
-    Syntax(Value("a list of header names without Host, Content-Length and hop-by-hop headers"), |text| {
-        list_of(text, |name| is_token(name) && !types::names::is_control_header(name))
-    });
+/// The headers that an authorization service may set. A control header is left out, and does not make the list invalid,
+/// because setups of Authelia list `Proxy-Authorization`.
+pub(crate) const COPIED_NAMES: Syntax<Vec<String>> = Syntax(Value("a list of header names"), |text| {
+    Some(list_of(text, is_token)?.into_iter().filter(|name| !types::names::is_control_header(name)).collect())
+});
 pub(crate) const HOSTS: Syntax<Vec<String>> = Syntax(Value("a list of at most 64 DNS names"), |text| {
     list_of(text, |host| is_dns_name(host.strip_prefix("*.").unwrap_or(host)))
         .filter(|hosts| hosts.len() <= resources::kinds::ingress::ALIASES_MAX)

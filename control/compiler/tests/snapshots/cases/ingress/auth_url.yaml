@@ -9,7 +9,7 @@ metadata:
     nginx.ingress.kubernetes.io/auth-signin: https://$host/oauth2/start
     nginx.ingress.kubernetes.io/auth-signin-redirect-param: next
     nginx.ingress.kubernetes.io/auth-request-redirect: /home
-    nginx.ingress.kubernetes.io/auth-response-headers: X-User, X-Email
+    nginx.ingress.kubernetes.io/auth-response-headers: X-User, X-Email, Proxy-Authorization
     nginx.ingress.kubernetes.io/auth-snippet: proxy_set_header X-Tenant blue;
 spec:
   rules:
