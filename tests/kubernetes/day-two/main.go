@@ -1,13 +1,16 @@
-// The steady traffic of day-two.sh: "load FILE FLOW=URL...".
+// The steady traffic of day-two.sh and istio-migration.sh: "load FILE FLOW=URL...".
 //
-// Each flow makes one call at a time, until the process is killed. The scheme of its URL says what a call is:
+// Each flow makes one call at a time, and finishes its last one after SIGTERM. The scheme of its URL says what a call is:
 //
 //	http       a POST on a kept connection, with the URL's fragment as its Host
 //	grpc       a health check on a kept connection, with the fragment as its authority
+//	tcp        a POST on a new connection, for a port that the mesh treats as TCP
 //	redis      a PING on one long TCP connection, whose end counts as a lost call
 //	denied     a POST on a new connection, which must get status 403
+//	closed     a POST on a new connection, which must be closed without a response
 //	plaintext  a POST to each address of the host, which must get no response
 //
+// The User-Agent of each request is the host name, so that a server can tell which pod has called.
 // Each call appends a line to FILE: its start in Unix milliseconds, the flow, the outcome, and the reason of a failure.
 // The outcome is "ok", "lost" for a call that had to succeed, or "passed" for one that had to be refused.
 package main
@@ -24,7 +27,10 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
 )
 
@@ -48,32 +54,42 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var flows sync.WaitGroup
 	for _, argument := range os.Args[2:] {
 		flow, address, _ := strings.Cut(argument, "=")
 		target, err := url.Parse(address)
 		if err != nil {
 			log.Fatal(err)
 		}
+		start := func(pause time.Duration, call func() error) {
+			flows.Go(func() { repeat(running, file, flow, pause, call) })
+		}
 		switch target.Scheme {
 		case "http":
-			go repeat(file, flow, pause, httpCall(target))
+			start(pause, httpCall(target, &http.Transport{}))
 		case "grpc":
-			go repeat(file, flow, pause, grpcCall(target))
+			start(pause, grpcCall(target))
+		case "tcp":
+			start(pause, httpCall(target, &http.Transport{DisableKeepAlives: true}))
 		case "redis":
-			go repeat(file, flow, pause, redisCall(target))
+			start(pause, redisCall(target))
 		case "denied":
-			go repeat(file, flow, refusedPause, deniedCall(target))
+			start(refusedPause, deniedCall(target))
+		case "closed":
+			start(refusedPause, closedCall(target))
 		case "plaintext":
-			go repeat(file, flow, refusedPause, plaintextCall(target))
+			start(refusedPause, plaintextCall(target))
 		default:
 			log.Fatalf("%s has an unknown scheme", argument)
 		}
 	}
-	select {}
+	flows.Wait()
 }
 
-func repeat(file io.Writer, flow string, pause time.Duration, call func() error) {
-	for ; ; time.Sleep(pause) {
+func repeat(running context.Context, file io.Writer, flow string, pause time.Duration, call func() error) {
+	for ; running.Err() == nil; time.Sleep(pause) {
 		start := time.Now()
 		switch err := call(); {
 		case err == nil:
@@ -86,8 +102,8 @@ func repeat(file io.Writer, flow string, pause time.Duration, call func() error)
 	}
 }
 
-func httpCall(target *url.URL) func() error {
-	client := &http.Client{Timeout: timeout, Transport: &http.Transport{}}
+func httpCall(target *url.URL, transport *http.Transport) func() error {
+	client := &http.Client{Timeout: timeout, Transport: transport}
 	return func() error {
 		response, body, err := post(client, "http://"+target.Host, target.Fragment, http.Header{})
 		if err == nil && response.StatusCode != http.StatusOK {
@@ -153,6 +169,20 @@ func deniedCall(target *url.URL) func() error {
 	}
 }
 
+func closedCall(target *url.URL) func() error {
+	client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	return func() error {
+		_, _, err := post(client, "http://"+target.Host, "", http.Header{})
+		switch {
+		case err == nil:
+			return errPassed
+		case os.IsTimeout(err):
+			return err
+		}
+		return nil
+	}
+}
+
 func plaintextCall(target *url.URL) func() error {
 	client := &http.Client{Timeout: plaintextTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	return func() error {
@@ -178,6 +208,7 @@ func post(client *http.Client, address, host string, header http.Header) (*http.
 	if err != nil {
 		return nil, nil, err
 	}
+	header.Set("User-Agent", os.Getenv("HOSTNAME"))
 	request.Host, request.Header = host, header
 	response, err := client.Do(request)
 	if err != nil {

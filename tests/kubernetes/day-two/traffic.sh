@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The steady traffic, and the count of its failed calls. day-two.sh sources this file. main.go describes the lines in $CALLS.
+# The steady traffic, and the count of its failed calls. day-two.sh and istio-migration.sh source this file.
+# main.go describes the lines in $CALLS.
 CALLS=$KUBE_DIR/logs/calls FLOWS=()
 
 now() { date +%s%3N; }
