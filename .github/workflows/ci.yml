@@ -86,7 +86,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [smoke, book, behaviours, ingress, istio-gateway, tenants, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, company, day-two, store]
+        suite: [smoke, book, behaviours, ingress, istio-gateway, istio-migration, tenants, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, company, day-two, store]
     runs-on: ${{ vars.KUBERNETES_RUNNER }}
     timeout-minutes: 60
     steps:

@@ -75,6 +75,14 @@ start_cluster() { # DIR FLAG...
       cluster image $LOAD_IMAGE "$KUBE_DIR/state/load" /usr/bin/curl
       tag_next_image
       ;;
+    istio-migration)
+      export LOAD_IMAGE=load:local SERVER_IMAGE=server:local
+      CGO_ENABLED=0 go build -C "$HERE/day-two" -buildvcs=false -o "$KUBE_DIR/state/load"
+      CGO_ENABLED=0 go build -C "$HERE/istio-migration/server" -buildvcs=false -o "$KUBE_DIR/state/server"
+      cluster image $LOAD_IMAGE "$KUBE_DIR/state/load"
+      cluster image $SERVER_IMAGE "$KUBE_DIR/state/server"
+      "$HERE/istio-migration/images.sh"
+      ;;
     proxyless)
       export GRPC_IMAGE=grpc-echo:local
       go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
@@ -105,7 +113,7 @@ run_conformance() { # REPORT FLAG...
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|company|day-two|dual-stack|ipv6|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|company|day-two|dual-stack|ipv6|istio-migration|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
