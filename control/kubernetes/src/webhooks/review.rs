@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn the_patch_makes_the_injected_pod_and_a_reinvocation_has_none() {
-        let injector = Injector::new(&Settings::default(), Value::Null);
+        let settings = Settings::default();
+        let injector = Injector::new(&settings, Value::Null);
         let mut pod =
             json!({"spec": {"initContainers": [{"name": "migrate", "future": 1}], "containers": [{"name": "web"}]}});
         let expected = injector.inject(&pod).unwrap().pod;
@@ -232,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_workload_gets_the_rejection_of_its_pods_as_a_warning() {
-        let injector = Injector::new(&Settings::default(), json!({"labels": {ENFORCE_LABEL: "baseline"}}));
+        let settings = Settings::default();
+        let injector = Injector::new(&settings, json!({"labels": {ENFORCE_LABEL: "baseline"}}));
         let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
             let response = warn_of_template(&json!({"object": {"spec": spec}}), &injector);

@@ -157,7 +157,7 @@ fn a_pod_of_istio_is_called_by_mtls_only_while_its_ca_is_trusted() {
         compiled = CompiledMesh::new(with(&compiled.snapshot, &map), &trust_domain(), Some(&compiled));
         last = compiled.for_proxy(&proxy, Some(&last));
         let service = "outbound|80||db.default.svc.cluster.local";
-        let assignment: ClusterLoadAssignment = get(&last, ResourceType::Endpoint, service).unwrap();
+        let assignment: ClusterLoadAssignment = get(&last, ResourceType::Endpoints, service).unwrap();
         assert_eq!(crate::encode::endpoints::accepts_mtls(&assignment.endpoints[0].lb_endpoints[0]), is_trusted);
         for name in [service, "outbound|0||10.244.0.7"] {
             let cluster = get::<Cluster>(&last, ResourceType::Cluster, name).unwrap_or_default().encode_to_vec();

@@ -165,7 +165,8 @@ fn a_rejection_says_why() {
 
 #[test]
 fn both_modes_refuse_windows_and_warn_of_the_host_network() {
-    let injector = Injector::new(&Settings::default(), Value::Null);
+    let settings = Settings::default();
+    let injector = Injector::new(&settings, Value::Null);
     let admit = |pod: &Value| [injector.inject(pod), injector.add_proxy_gate(pod)];
     for outcome in admit(&json!({"spec": {"os": {"name": "windows"}, "containers": []}})) {
         assert!(outcome.unwrap_err().to_string().contains("Windows"));
