@@ -107,7 +107,7 @@ run_conformance() { # REPORT FLAG...
   local report=()
   # The suite refuses an empty URL or contact, and the project has neither.
   [ "${REPORTS:-}" != 1 ] || report=(-report-output "$HERE/reports/$1.yaml" -organization meshstore -project meshstore
-    -version "$("$BINARY" --version | cut -d' ' -f2)" -url none -contact none)
+    -version "$("$BINARY" --version | cut -d' ' -f2)" -url https://none.invalid -contact none)
   conformance run "${@:2}" "${report[@]}"
 }
 
