@@ -8,7 +8,6 @@ use crate::{
     kinds::{
         check::ResourceCheck,
         config_map::{CIPHER_SUITES, CURVES},
-        gateway_api::items,
     },
 };
 
@@ -192,8 +191,12 @@ impl ServerTlsSettings {
     }
 
     fn check_alpn(&self, check: &mut ResourceCheck, field: &str) {
-        let list = format!("{field}.alpnProtocols");
-        for (field, protocol) in items(check, list, &self.alpn_protocols, 0..=ALPN_PROTOCOLS_MAX) {
+        if self.alpn_protocols.len() > ALPN_PROTOCOLS_MAX {
+            let message = format!("at most {ALPN_PROTOCOLS_MAX} protocols are allowed");
+            return check.error(format_args!("{field}.alpnProtocols"), message, "");
+        }
+        for (index, protocol) in self.alpn_protocols.iter().enumerate() {
+            let field = format!("{field}.alpnProtocols[{index}]");
             // Envoy would split a name at its commas.
             if !(1..=ALPN_BYTES_MAX).contains(&protocol.len()) || protocol.contains(',') {
                 check.error(field, format!("a protocol must have 1 to {ALPN_BYTES_MAX} bytes, and no comma"), "");
