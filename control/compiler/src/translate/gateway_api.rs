@@ -224,7 +224,7 @@ fn destination(
 fn timing(api::Rule { timeouts, retry, .. }: &api::Rule<'_>, source: &Source) -> Vec<Policy> {
     let of_attempt = timeouts.backend_request.filter(|timeout| !timeout.0.is_zero());
     let retry = retry.map(|spec| Retry {
-        retries_max: spec.attempts.unwrap_or(1),
+        retries_max: spec.retries_max(),
         conditions: [Retry::default().conditions, vec!["reset".to_owned()]].concat(),
         statuses: spec.codes.clone(),
         attempt_timeout: of_attempt.map_or_default(|timeout| timeout.0),

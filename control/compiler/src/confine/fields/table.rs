@@ -292,7 +292,8 @@ const HTTP_ROUTE: &[Row] = &[
     within("rules.matches", &[shared("method path.type path.value")]),
     within("rules.matches.headers rules.matches.queryParams", &[shared("type name value")]),
     within("rules.filters rules.backendRefs.filters", FILTER),
-    within("rules.retry", &[shared("codes backoff"), RETRIES]),
+    // The front end limits the attempts of every namespace.
+    within("rules.retry", &[shared("codes attempts backoff")]),
     within("rules.sessionPersistence", SESSION),
 ];
 

@@ -19,6 +19,10 @@ use crate::{
     },
 };
 
+/// The most retries of a request, since each multiplies the work of a gateway that tenants share. The Gateway API has
+/// no upper limit, so a route that asks for more is still accepted.
+const RETRIES_MAX: u32 = 25;
+
 /// A route of any kind.
 #[derive(Clone, Copy)]
 pub struct Route<'a> {
@@ -173,10 +177,25 @@ impl<'a> Rule<'a> {
             persistence.validate(check, &format!("{field}.sessionPersistence"));
         }
         if let Some(retry) = self.retry {
-            check.duration(format_args!("{field}.retry.backoff"), retry.backoff);
-            for code in retry.codes.iter().filter(|code| !(400..600).contains(*code)) {
-                check.error(format_args!("{field}.retry.codes"), format!("{code} is not an error"), "use 400 to 599");
-            }
+            retry.validate(check, &format!("{field}.retry"));
+        }
+    }
+}
+
+impl Retry {
+    /// How often a request is retried at most.
+    pub fn retries_max(&self) -> u32 {
+        self.attempts.unwrap_or(1).min(RETRIES_MAX)
+    }
+
+    fn validate(&self, check: &mut ResourceCheck, field: &str) {
+        check.duration(format_args!("{field}.backoff"), self.backoff);
+        for code in self.codes.iter().filter(|code| !(400..600).contains(*code)) {
+            check.error(format_args!("{field}.codes"), format!("{code} is not an error"), "use 400 to 599");
+        }
+        if self.attempts > Some(RETRIES_MAX) {
+            let message = format!("a request is retried at most {RETRIES_MAX} times");
+            check.warn(format_args!("{field}.attempts"), message, "");
         }
     }
 }

@@ -173,7 +173,7 @@ message! {
     Retry {
         /// HTTP statuses from 400 to 599 that are retried too.
         codes: Vec<u32>,
-        /// Maximum number of retries after the first attempt; 0 disables retries. Default: 1.
+        /// Maximum number of retries after the first attempt; 0 disables retries. More than 25 count as 25. Default: 1.
         attempts: Option<u32>,
         /// The base interval of the exponential backoff. Default: `25ms`.
         backoff: Option<GoDuration>,

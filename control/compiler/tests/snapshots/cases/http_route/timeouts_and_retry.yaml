@@ -15,3 +15,7 @@ spec:
     timeouts: {request: 10s, backendRequest: 2s}
   - backendRefs: [{name: web, port: 80}]
     retry: {attempts: 0}
+  # The number of retries is limited, with a warning.
+  - matches: [{method: DELETE}]
+    backendRefs: [{name: web, port: 80}]
+    retry: {attempts: 100}
