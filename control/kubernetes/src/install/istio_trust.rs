@@ -83,11 +83,7 @@ impl Cluster {
         let revisions = self.list_matching(&config_maps, Some(ROOT_NAMESPACE), of_revisions, revision).await?;
         let mut issuer = None;
         for name in CA_SECRETS {
-            let data = &self.get(&reference("v1", "Secret", ROOT_NAMESPACE, name)).await?["data"];
-            // cert-manager writes the second key.
-            let certificate =
-                ["ca-cert.pem", "tls.crt"].iter().find_map(|key| ByteString::deserialize(&data[key]).ok());
-            issuer = issuer.or(certificate.map(|certificate| certificate.0));
+            issuer = issuer.or(ca_certificate(&self.get(&reference("v1", "Secret", ROOT_NAMESPACE, name)).await?));
         }
         let roots = self.get(&reference("v1", "ConfigMap", ROOT_NAMESPACE, ROOTS.0)).await?;
         let namespace = |pod: &Value| is_mislabelled(pod).then(|| text(&pod["metadata"]["namespace"]).to_owned());
@@ -105,6 +101,12 @@ impl Cluster {
     async fn shared_mesh_config(&self) -> Result<MeshConfig, InstallError> {
         Ok(parse_mesh_config(&self.get(&reference("v1", "ConfigMap", ROOT_NAMESPACE, NAME)).await?))
     }
+}
+
+/// The certificate in one of [`CA_SECRETS`]. cert-manager writes it under the second key.
+fn ca_certificate(secret: &Value) -> Option<Vec<u8>> {
+    let encoded = ["ca-cert.pem", "tls.crt"].iter().find_map(|key| secret["data"].get(key))?;
+    Some(ByteString::deserialize(encoded).ok()?.0)
 }
 
 /// The default if the `ConfigMap` is missing or invalid.
@@ -250,6 +252,13 @@ mod tests {
         let fresh = Istio { roots: root.pem(), issuer: Some(root.pem().into()), ..Istio::default() };
         let findings = fresh.findings(&svid(&own_root));
         assert!(findings.len() == 3 && findings.iter().all(|finding| !finding.is_error), "{findings:?}");
+    }
+
+    /// Regression test: a missing Secret `cacerts` counted as an empty CA, and hid Istio's self-signed one.
+    #[test]
+    fn a_missing_secret_has_no_ca() {
+        assert_eq!(ca_certificate(&Value::Null), None);
+        assert_eq!(ca_certificate(&json!({"data": {"tls.crt": "cGVt"}})), Some(b"pem".to_vec()));
     }
 
     #[test]
