@@ -29,6 +29,7 @@ use resources::{
     kinds::{
         config_map::H2UpgradePolicy,
         destination_rule::{ClientTlsMode, ConnectionPoolSettings, H2Upgrade, HttpSettings},
+        gateway_api::{GrpcRoute, Route},
     },
 };
 
@@ -63,7 +64,9 @@ impl Version {
         let by_mesh = destination.snapshot.mesh_config.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && (destination.host.is_service() || destination.host.is_clusterset());
         match (destination.port.protocol, &destination.policy.pool) {
-            (Protocol::Unknown, pool) if destination.caller.is_gateway => Self::of_pool(Protocol::Http, pool, false),
+            (Protocol::Unknown, pool) if destination.caller.is_gateway && !is_grpc_backend(destination) => {
+                Self::of_pool(Protocol::Http, pool, false)
+            }
             (declared, pool) => Self::of_pool(declared, pool, by_mesh),
         }
     }
@@ -88,6 +91,15 @@ impl Version {
             Self::Downstream => None,
         }
     }
+}
+
+/// Whether a `GRPCRoute` has the port as a backend, which shows that the port accepts HTTP/2. Only the routes of the
+/// host's own namespace count, because all routes to the port share its cluster.
+fn is_grpc_backend(ClusterTarget { snapshot, host, port, .. }: &ClusterTarget<'_>) -> bool {
+    let service = host.stored.id();
+    let routes = snapshot.all_in::<GrpcRoute>(&service.namespace).filter_map(|stored| Route::of(stored));
+    let mut backends = routes.flat_map(Route::rules).flat_map(|rule| rule.backends);
+    backends.any(|backend| backend.target.is(service) && backend.port == Some(u32::from(port.number)))
 }
 
 /// The HTTP options of a cluster. Routes may send requests to any port, so a cluster for TCP also has these options if
