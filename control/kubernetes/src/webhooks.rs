@@ -16,7 +16,7 @@ mod review;
 use std::{convert::Infallible, io, net::TcpListener, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use compiler::istio_namespaces::is_left_to_istio;
+use compiler::istio_namespaces::{has_istio, is_left_to_istio};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, join3},
@@ -197,16 +197,19 @@ impl Webhooks {
             bounds: container_bounds(&self.limit_ranges, namespace),
             is_beside_istio: snapshot.is_some_and(|snapshot| snapshot.mesh_config.is_beside_istio()),
         };
-        let is_of_istio = || {
-            // The request and the cache know of a new label before the configuration does.
+        // The request and the cache know of a new label before the configuration does.
+        let is_of_istio = |snapshot| {
             let object = &request["object"];
-            let metadata = if object["kind"] == "Namespace" { &object["metadata"] } else { &injector.namespace };
-            !injector.settings.proxies.labels().add_to_mesh(metadata)
-                && snapshot
-                    .is_some_and(|snapshot| is_left_to_istio(snapshot, metadata["name"].as_str().unwrap_or(namespace)))
+            let labels = injector.settings.proxies.labels();
+            if object["kind"] == "Namespace" {
+                // A namespace that is moving back gets Istio's label while it still has our pods.
+                has_istio(snapshot) && !labels.add_to_mesh(&object["metadata"])
+            } else {
+                is_left_to_istio(snapshot, namespace) && !labels.add_to_mesh(&injector.namespace)
+            }
         };
         let admission_response = match path {
-            VALIDATE_PATH if is_of_istio() => review::advise(request, injector.settings),
+            VALIDATE_PATH if snapshot.is_some_and(is_of_istio) => review::advise(request, injector.settings),
             VALIDATE_PATH => review::validate(request, injector.settings),
             INJECT_PATH => review::inject(request, &injector),
             GATE_PATH => review::add_proxy_gate(request, &injector),

@@ -37,9 +37,10 @@ pub fn namespace_of(resource: &str) -> &str {
     }
 }
 
-/// Istio counts from its installation, because the trust between the meshes can only be set up afterwards. That trust
-/// alone counts, too, since istiod may run outside the cluster.
-fn has_istio(snapshot: &Snapshot) -> bool {
+/// Whether the mesh shares a Kubernetes cluster with Istio. Istio counts from its installation, because the trust
+/// between the meshes can only be set up afterwards. That trust alone counts, too, since istiod may run outside the
+/// cluster.
+pub fn has_istio(snapshot: &Snapshot) -> bool {
     let is_kubernetes = find(snapshot, KUBE_SYSTEM).is_some_and(|one| one.resource.is_from_kubernetes());
     let mut services = snapshot.all_in::<Service>(ROOT_NAMESPACE).map(|stored| stored.id());
     is_kubernetes && (snapshot.mesh_config.is_beside_istio() || services.any(|id| is_istiod(&id.namespace, &id.name)))
