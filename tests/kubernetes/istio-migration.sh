@@ -12,7 +12,7 @@ source "$HERE/lib.sh"
 source "$HERE/day-two/traffic.sh"
 FILES=$HERE/istio-migration CHARTS=$KUBE_TOOLS/istio REQUESTS=$KUBE_DIR/logs/requests.log
 declare -A SIDECAR=([istio]=istio-proxy [meshstore]=meshstore-proxy)
-declare -A LABELS=([istio]='istio-injection=enabled meshstore.io/inject-' [meshstore]='meshstore.io/inject=enabled istio-injection-')
+declare -A LABELS=([istio]='istio-injection=enabled meshstore.io/inject-' [meshstore]='meshstore.io/inject=enabled istio-injection=disabled')
 
 within() { NAMESPACE=$1 "${@:2}"; } # NAMESPACE COMMAND...
 istio() { kubectl -n istio-system "$@"; }
@@ -60,7 +60,7 @@ expect_sidecars() { # NAMESPACE MESH MESH
 }
 
 # shellcheck disable=SC2086 # Each entry has two labels.
-relabel() { kubectl label namespace "$1" ${LABELS[$2]}; } # NAMESPACE MESH
+relabel() { kubectl label namespace "$1" --overwrite ${LABELS[$2]}; } # NAMESPACE MESH
 
 move() { # NAMESPACE MESH
   relabel "$1" "$2"
