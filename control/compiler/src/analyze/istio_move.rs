@@ -1,6 +1,7 @@
 //! Says of each namespace of Istio what would stop its move to this mesh.
 //!
-//! Only what works in Istio and fails here counts. A missing Service, for example, is missing in both meshes.
+//! Only what works in Istio and fails here counts: a rejection, a closed route, or something that needs a trusted
+//! namespace. A missing Service, for example, is missing in both meshes.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,21 @@ use resources::{
 };
 use types::pod::ISTIO_MODE_LABEL;
 
-use crate::mesh::{Snapshot, istio_namespaces::namespace_of};
+use crate::mesh::{Snapshot, istio_namespaces::namespace_of, namespace_trust::TRUSTED_LABEL};
 
 /// How many resources the verdict of one namespace names. Each of them has a message of its own.
 const NAMED_MAX: usize = 5;
+/// The kinds that configure the callers of a host, in whichever namespace those are.
+const KINDS_OF_HOSTS: [&str; 8] = [
+    "BackendTLSPolicy",
+    "DestinationRule",
+    "GRPCRoute",
+    "HTTPRoute",
+    "ServiceEntry",
+    "TCPRoute",
+    "TLSRoute",
+    "VirtualService",
+];
 
 /// The namespaces that have Istio's sidecars, or a label that asks Istio for proxies.
 pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
@@ -42,31 +54,42 @@ pub(super) fn add_verdicts(
     if namespaces.is_empty() {
         return;
     }
-    let closed = warnings.iter().filter(|warning| warning.code == Some(Code::RouteClosed));
+    // Istio trusts every namespace. So whatever needs the trust of a namespace here has worked there.
+    let needs_trust =
+        |one: &Diagnostic| [&one.message, &one.suggestion].iter().any(|text| text.contains(TRUSTED_LABEL));
+    let closed = warnings.iter().filter(|warning| warning.code == Some(Code::RouteClosed) || needs_trust(warning));
     let mut obstacles: BTreeSet<_> = errors.iter().chain(closed).map(|found| found.resource.clone()).collect();
     let unreported = of_cluster.into_iter().flatten().filter(|found| !obstacles.contains(&found.resource));
     warnings.extend(unreported.map(|found| Diagnostic { code: Some(Code::MoveBlocked), ..found.clone() }));
     obstacles.extend(of_cluster.into_iter().flatten().map(|found| found.resource.clone()));
+    let is_of_hosts =
+        |resource: &&str| resource.split_once(' ').is_some_and(|(kind, _)| KINDS_OF_HOSTS.contains(&kind));
+    let of_hosts: Vec<_> = obstacles.iter().map(String::as_str).filter(is_of_hosts).collect();
     for namespace in namespaces {
         // The resources of the root namespace apply to all workloads.
         let own = obstacles.iter().filter(|resource| [namespace, ROOT_NAMESPACE].contains(&namespace_of(resource)));
-        let (code, message) = verdict(&own.map(String::as_str).collect::<Vec<_>>(), of_cluster.is_some());
+        let (code, message) = verdict(&own.map(String::as_str).collect::<Vec<_>>(), &of_hosts, of_cluster.is_some());
         let resource = format!("Namespace {namespace}");
         warnings.push(Diagnostic { code: Some(code), resource, message, ..Diagnostic::default() });
     }
 }
 
-fn verdict(obstacles: &[&str], has_read_cluster: bool) -> (Code, String) {
-    let (named, others) = obstacles.split_at(obstacles.len().min(NAMED_MAX));
-    let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
-    if !named.is_empty() {
-        (Code::MoveBlocked, format!("its move from Istio is stopped by {}{more}", named.join(", ")))
-    } else if has_read_cluster {
-        (Code::ReadyToMove, "nothing stops its move from Istio".to_owned())
-    } else {
-        let message = "none of these resources stops its move from Istio; the objects of a cluster were not checked";
-        (Code::ReadyToMove, message.to_owned())
+/// `own`: the obstacles of the namespace. `of_hosts`: those of all namespaces that affect the callers of a host.
+fn verdict(own: &[&str], of_hosts: &[&str], has_read_cluster: bool) -> (Code, String) {
+    if !own.is_empty() {
+        return (Code::MoveBlocked, format!("its move from Istio is stopped by {}", list(own)));
     }
+    let subject = if has_read_cluster { "nothing" } else { "none of these resources" };
+    let condition =
+        if of_hosts.is_empty() { String::new() } else { format!(", unless it calls a host of {}", list(of_hosts)) };
+    let limit = if has_read_cluster { "" } else { "; the objects of a cluster were not checked" };
+    (Code::ReadyToMove, format!("{subject} stops its move from Istio{condition}{limit}"))
+}
+
+fn list(resources: &[&str]) -> String {
+    let (named, others) = resources.split_at(resources.len().min(NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+    format!("{}{more}", named.join(", "))
 }
 
 #[cfg(test)]
@@ -113,6 +136,23 @@ mod tests {
         }
         let found = verdicts(&istio("EnvoyFilter", ROOT_NAMESPACE, ""), None);
         assert!(found.iter().all(|verdict| verdict.ends_with("EnvoyFilter istio-system/a")), "{found:?}");
+    }
+
+    #[test]
+    fn a_rule_that_needs_a_trusted_namespace_stops_it_and_its_callers() {
+        let rule = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, \
+                    metadata: {name: a, namespace: bank, annotations: {meshstore.io/uid: u}}, \
+                    spec: {host: pay.example.com, trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /etc/ssl/ca.pem}}}}\n---\n";
+        let host = istio(
+            "ServiceEntry",
+            "bank",
+            "hosts: [pay.example.com], resolution: DNS, ports: [{number: 80, name: http}]",
+        );
+        let expected = [
+            "Namespace bank: its move from Istio is stopped by DestinationRule bank/a",
+            "Namespace shop: nothing stops its move from Istio, unless it calls a host of DestinationRule bank/a",
+        ];
+        assert_eq!(verdicts(&format!("{rule}{host}"), Some(Vec::new())), expected);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use compiler::istio_namespaces::namespace_of;
+use compiler::{istio_namespaces::namespace_of, namespace_trust::TRUSTED_LABEL};
 use resources::{Diagnostic, Kind, ROOT_NAMESPACE};
 use serde_json::Value;
 use types::pod::CONTAINER;
@@ -12,10 +12,10 @@ use super::cluster::{Cluster, InstallError, object_ref};
 use crate::{
     ignored::{Ignored, ignored_settings},
     istio,
-    json::{pick, text},
+    json::{entries, pick, text},
     node,
     settings::Settings,
-    syncer::{self, Source},
+    syncer::{self, Source, ValidationResult},
     webhooks::rejection_after_move,
 };
 
@@ -37,8 +37,11 @@ pub struct Precheck {
     in_mesh: BTreeSet<String>,
     /// The errors of each resource that the mesh would reject.
     rejected: BTreeMap<String, String>,
-    /// Why the injector would reject the pods with Istio's proxy, by the name that their replicas share.
-    rejected_pods: BTreeMap<String, String>,
+    /// The labels of Istio's gateway pods in the namespaces that are not trusted, by the name that their replicas
+    /// share.
+    untrusted_gateways: BTreeMap<String, Value>,
+    /// Why an object that the mesh has not rejected would stop working with the move of its namespace.
+    broken_by_move: BTreeMap<String, String>,
     /// The objects that have each ignored setting.
     ignored: BTreeMap<Ignored, Vec<String>>,
 }
@@ -46,7 +49,7 @@ pub struct Precheck {
 impl Precheck {
     pub(super) async fn run(cluster: &Cluster, settings: &Settings) -> Result<Self, InstallError> {
         let mut found = Self { has_istio: cluster.has_istio().await?, ..Self::default() };
-        // The check of a pod needs its namespace.
+        // The check of a pod needs its namespace, and that of a Gateway needs the pods.
         let builtin = [Source::Kind(Kind::Namespace), Source::Kind(Kind::Service), Source::Pod];
         for source in builtin.into_iter().chain(Source::custom()) {
             for version in source.versions() {
@@ -68,10 +71,17 @@ impl Precheck {
         for setting in ignored_settings(source.name(), object, &settings.namespace, labels) {
             self.ignored.entry(setting).or_default().push(object_ref(object));
         }
-        let errors = syncer::review(object, &settings.domain).errors;
+        let ValidationResult { errors, warnings } = syncer::review(object, &settings.domain);
         self.rejected.extend((!errors.is_empty()).then(|| (object_ref(object), errors.join("; "))));
         let metadata = &object["metadata"];
-        if source == Source::Kind(Kind::Namespace) {
+        if let Some(warning) = warnings.into_iter().find(|warning| warning.contains(TRUSTED_LABEL))
+            && !self.is_trusted(text(&metadata["namespace"]))
+        {
+            self.broken_by_move.insert(object_ref(object), warning);
+        }
+        if source == Source::Kind(Kind::Gateway) {
+            self.check_gateway(object);
+        } else if source == Source::Kind(Kind::Namespace) {
             let name = text(&metadata["name"]);
             self.in_mesh.extend(labels.add_to_mesh(metadata).then(|| name.to_owned()));
             self.namespaces.insert(name.to_owned(), pick(metadata, &["labels", "annotations"]));
@@ -86,13 +96,32 @@ impl Precheck {
         self.has_workloads |= !namespace.starts_with("kube-") && namespace != settings.namespace;
         if node::has_container(pod, CONTAINER) || node::is_in_mesh(pod) {
             self.in_mesh.insert(namespace.to_owned());
-        } else if istio::has_proxy(pod)
-            && let Some(metadata_of_namespace) = self.namespaces.get(namespace)
-            && let Some(rejection) = rejection_after_move(pod, metadata_of_namespace, settings)
-        {
+        } else if istio::has_proxy(pod) {
             let shared = metadata["generateName"].as_str().map(|prefix| format!("Pod {namespace}/{prefix}*"));
-            self.rejected_pods.insert(shared.unwrap_or_else(|| object_ref(pod)), rejection);
+            let name = shared.unwrap_or_else(|| object_ref(pod));
+            if !istio::accepts_mtls(pod) && !self.is_trusted(namespace) {
+                self.untrusted_gateways.insert(name.clone(), metadata["labels"].clone());
+            }
+            let rejection = rejection_after_move(pod, self.namespaces.get(namespace).unwrap_or(&Value::Null), settings);
+            self.broken_by_move.extend(rejection.map(|rejection| (name, rejection)));
         }
+    }
+
+    /// Unlike in Istio, a pod serves the Gateways of other namespaces only if its own namespace is trusted.
+    fn check_gateway(&mut self, gateway: &Value) {
+        for (pods, labels) in &self.untrusted_gateways {
+            let is_selected = entries(&gateway["spec"]["selector"]).all(|(key, value)| labels[key] == value);
+            if is_selected && gateway["metadata"]["namespace"] != namespace_of(pods) {
+                let gateway = object_ref(gateway);
+                let message = format!("it would stop serving the {gateway}: label its namespace {TRUSTED_LABEL}=true");
+                self.broken_by_move.insert(pods.clone(), message);
+            }
+        }
+    }
+
+    fn is_trusted(&self, namespace: &str) -> bool {
+        namespace == ROOT_NAMESPACE
+            || self.namespaces.get(namespace).is_some_and(|one| one["labels"][TRUSTED_LABEL] == "true")
     }
 
     /// Whether an object is in a namespace of Istio. The servers decide that by the same rule.
@@ -119,8 +148,8 @@ impl Precheck {
         lines
     }
 
-    /// What would stop the move of a namespace from Istio: a rejected resource or pod, or an ignored setting that may
-    /// guard access.
+    /// What would stop the move of a namespace from Istio: a rejected resource or pod, something that needs a trusted
+    /// namespace, or an ignored setting that may guard access.
     pub fn obstacles(&self) -> Vec<Diagnostic> {
         let guarding = self.ignored.iter().filter(|(setting, _)| setting.may_guard_access);
         let ignored = guarding.flat_map(|(setting, objects)| objects.iter().map(|object| (object, &setting.message)));
@@ -129,7 +158,7 @@ impl Precheck {
             message: message.clone(),
             ..Diagnostic::default()
         };
-        self.rejected.iter().chain(&self.rejected_pods).chain(ignored).map(diagnostic).collect()
+        self.rejected.iter().chain(&self.broken_by_move).chain(ignored).map(diagnostic).collect()
     }
 }
 
@@ -166,6 +195,31 @@ mod tests {
             found.check(source, &object, &Settings::default());
         }
         found
+    }
+
+    #[test]
+    fn what_needs_a_trusted_namespace_is_an_obstacle_until_that_has_the_label() {
+        let object = |kind: &str, namespace: &str, spec: Value| {
+            let metadata = json!({"name": "a", "namespace": namespace, "labels": {"istio": "ingress"}});
+            json!({"apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": metadata, "spec": spec})
+        };
+        let proxy = json!({"name": "istio-proxy", "image": "proxyv2", "args": ["proxy", "router"]});
+        let mut pod = object("Pod", "edge", json!({"containers": [proxy]}));
+        pod["apiVersion"] = json!("v1");
+        let server = json!({"port": {"number": 80, "name": "a", "protocol": "HTTP"}, "hosts": ["*"]});
+        let gateway = object("Gateway", "shop", json!({"selector": {"istio": "ingress"}, "servers": [server]}));
+        let routes = json!({"hosts": ["web.shop.svc.cluster.local"], "http": [{"directResponse": {"status": 403}}]});
+        let route = object("VirtualService", "edge", routes);
+        for (trusted, expected) in [("false", &["Pod edge/a", "VirtualService edge/a"][..]), ("true", &[])] {
+            let namespace =
+                json!({"kind": "Namespace", "metadata": {"name": "edge", "labels": {TRUSTED_LABEL: trusted}}});
+            let mut found = Precheck::default();
+            found.check(Source::Kind(Kind::Namespace), &namespace, &Settings::default());
+            found.check(Source::Pod, &pod, &Settings::default());
+            found.check(Source::Kind(Kind::Gateway), &gateway, &Settings::default());
+            found.check(Source::Kind(Kind::VirtualService), &route, &Settings::default());
+            assert_eq!(found.obstacles().iter().map(|one| one.resource.as_str()).collect::<Vec<_>>(), expected);
+        }
     }
 
     #[test]
