@@ -17,7 +17,7 @@ use crate::{
         gateway_api::{Resolver, gateway_of},
         gateway_deployments::{is_served, listener_error},
         ingress::{Class, has_certificate},
-        istio_gateways::serves,
+        istio_gateways::{own_gateways, serves},
     },
 };
 
@@ -34,8 +34,7 @@ impl MeshDescription {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let snapshot = &compiled.snapshot;
         let proxies: Vec<_> = proxies.iter().filter(|proxy| proxy.node_type == NodeType::Gateway).collect();
-        let of_istio = snapshot
-            .all::<Gateway>()
+        let of_istio = own_gateways(snapshot)
             .filter(|(stored, gateway)| !proxies.iter().any(|proxy| serves(snapshot, proxy, stored, gateway)))
             .map(|(stored, _)| stored.id().clone());
         let served = proxies.iter().filter_map(|proxy| gateway_of(snapshot, &proxy.namespace, &proxy.labels));
@@ -60,7 +59,7 @@ impl MeshDescription {
 /// As [`MeshDescription::broken_gateways`].
 pub(super) fn broken(mesh: &Mesh, namespaces: &BTreeSet<&str>) -> Vec<(Id, String)> {
     let snapshot = &mesh.snapshot;
-    let of_istio = snapshot.all::<Gateway>().filter_map(|(stored, gateway)| {
+    let of_istio = own_gateways(snapshot).filter_map(|(stored, gateway)| {
         let missing = missing_secret(snapshot, gateway, namespaces)?;
         let reason = format!("the namespace of its proxy has no Secret {missing} with the certificates that it needs");
         Some((stored.id().clone(), reason))
