@@ -230,7 +230,10 @@ eventually lacks 'meshstore identity csr' doctor
 step "the meshes trust each other, and doctor names what is missing until then"
 upgrade_istio --set-file "meshConfig.caCertificates[0].pem=$WORK/istio-root.pem" --set 'meshConfig.trustDomainAliases={cluster.local}'
 refused "does not accept this mesh's trust domain $TRUST_DOMAIN" doctor
-upgrade_istio --set "meshConfig.trustDomainAliases={cluster.local,$TRUST_DOMAIN}"
+upgrade_istio --set "meshConfig.trustDomainAliases={cluster.local,$TRUST_DOMAIN}" --set 'meshConfig.accessLogFormat=%FILTER_STATE(a)%'
+refused 'is not in effect' doctor
+check 'stopped by ConfigMap istio-system/istio' "$MESHSTORE" mesh analyze
+upgrade_istio --set meshConfig.accessLogFormat=
 expect "trust each other's workloads" doctor
 doctor
 check_traffic

@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
-use client::Client;
+use client::{Client, mesh::GetRequest};
 use kubernetes::install::{Cluster, Finding, InstallError};
+use resources::{ROOT_NAMESPACE, kinds::config_map::NAME};
 use tokio::time::timeout;
 
 use super::{CHECK_TIMEOUT, CheckResult};
-use crate::{failure::Failure, mesh::AdminFlags};
+use crate::{
+    failure::Failure,
+    mesh::{AdminFlags, failed},
+};
 
 const CHECK: &str = "kubernetes";
 const ISTIO_CHECK: &str = "istio";
@@ -46,7 +50,11 @@ pub(super) async fn check_istio(admin: &AdminFlags, client: &Client) -> Vec<Chec
         // The cached certificate may be from before a rotation of the CA.
         admin.renewed_client(client).await?;
         let own = admin.credentials()?.svid().ok_or_else(|| Failure::error("this user has no certificate"))?;
-        Ok::<_, Failure>(Some(cluster.check_istio_trust(&own).await?))
+        let request =
+            GetRequest { kind: "configmaps".to_owned(), namespace: ROOT_NAMESPACE.to_owned(), ..GetRequest::default() };
+        let stored = client.mesh_get(request).await.map_err(failed)?.resources.into_iter().find(|map| map.name == NAME);
+        let stored = stored.and_then(|map| serde_json::from_str(&map.json).ok()).unwrap_or_default();
+        Ok::<_, Failure>(Some(cluster.check_istio_trust(&own, &stored).await?))
     };
     match timeout(ISTIO_TIMEOUT, checking).await {
         Ok(Ok(None)) => Vec::new(),

@@ -45,6 +45,8 @@ const CA_SECRETS: [&str; 2] = ["cacerts", "istio-ca-secret"];
 struct Istio {
     /// The `MeshConfig` that this mesh reads. Istio's default revision reads the same.
     shared: MeshConfig,
+    /// Whether the servers have another version of it, because they have rejected this one.
+    is_rejected: bool,
     /// The `MeshConfig` of each revision of Istio, with the name of its `ConfigMap`.
     revisions: Vec<(String, MeshConfig)>,
     /// The roots that Istio's proxies trust, in PEM.
@@ -65,15 +67,16 @@ impl Cluster {
         let istiod = |service: &Value| is_istiod(ROOT_NAMESPACE, text(&service["metadata"]["name"])).then_some(());
         let services = ApiResource::erase::<Service>(&());
         let found = self.list_matching(&services, Some(ROOT_NAMESPACE), ListParams::default(), istiod).await?;
-        Ok(found.is_some_and(|found| !found.is_empty()) || self.shared_mesh_config().await?.is_beside_istio())
+        Ok(found.is_some_and(|found| !found.is_empty())
+            || parse_mesh_config(&self.mesh_config_map().await?).is_beside_istio())
     }
 
     /// What keeps the workloads of the two meshes from calling each other by mTLS. `own`: a certificate of the mesh's
-    /// active CA.
+    /// active CA. `stored`: the `ConfigMap` with the `MeshConfig`, as the servers have it, or null.
     ///
     /// # Errors
     /// The user may not read `istio-system` with its Secrets, or list all pods.
-    pub async fn check_istio_trust(&self, own: &Svid) -> Result<Vec<Finding>, InstallError> {
+    pub async fn check_istio_trust(&self, own: &Svid, stored: &Value) -> Result<Vec<Finding>, InstallError> {
         let revision = |map: &Value| {
             map["data"][MESH].is_string().then(|| (text(&map["metadata"]["name"]).to_owned(), parse_mesh_config(map)))
         };
@@ -88,8 +91,10 @@ impl Cluster {
         let roots = self.get(&reference("v1", "ConfigMap", ROOT_NAMESPACE, ROOTS.0)).await?;
         let namespace = |pod: &Value| is_mislabelled(pod).then(|| text(&pod["metadata"]["namespace"]).to_owned());
         let mislabelled = self.list(&ApiResource::erase::<Pod>(&()), namespace).await?;
+        let shared = self.mesh_config_map().await?;
         let istio = Istio {
-            shared: self.shared_mesh_config().await?,
+            shared: parse_mesh_config(if shared.is_null() { stored } else { &shared }),
+            is_rejected: !shared.is_null() && shared["data"][MESH] != stored["data"][MESH],
             revisions: revisions.unwrap_or_default(),
             roots: text(&roots["data"][ROOTS.1]).to_owned(),
             issuer,
@@ -98,8 +103,9 @@ impl Cluster {
         Ok(istio.findings(own))
     }
 
-    async fn shared_mesh_config(&self) -> Result<MeshConfig, InstallError> {
-        Ok(parse_mesh_config(&self.get(&reference("v1", "ConfigMap", ROOT_NAMESPACE, NAME)).await?))
+    /// The `ConfigMap` with the `MeshConfig`. Null if there is none.
+    pub(super) async fn mesh_config_map(&self) -> Result<Value, InstallError> {
+        self.get(&reference("v1", "ConfigMap", ROOT_NAMESPACE, NAME)).await
     }
 }
 
@@ -130,6 +136,15 @@ fn is_mislabelled(pod: &Value) -> bool {
 
 impl Istio {
     fn findings(&self, own: &Svid) -> Vec<Finding> {
+        if self.is_rejected {
+            return vec![Finding {
+                is_error: true,
+                message: format!(
+                    "the ConfigMap {ROOT_NAMESPACE}/{NAME} is not in effect, so neither is its trust in Istio"
+                ),
+                fix: "correct it in Istio's values: 'meshstore mesh analyze' or the ConfigMap's Events say what is wrong",
+            }];
+        }
         let own_domain = own.id().trust_domain();
         let is_beside = self.shared.is_beside_istio();
         let mut findings = Vec::new();
@@ -249,6 +264,8 @@ mod tests {
                 "{findings:?}"
             );
         }
+        let rejected = Istio { is_rejected: true, ..Istio::default() }.findings(&svid(&below_root));
+        assert!(rejected.len() == 1 && rejected[0].message.contains("not in effect"), "{rejected:?}");
         let fresh = Istio { roots: root.pem(), issuer: Some(root.pem().into()), ..Istio::default() };
         let findings = fresh.findings(&svid(&own_root));
         assert!(findings.len() == 3 && findings.iter().all(|finding| !finding.is_error), "{findings:?}");

@@ -63,6 +63,9 @@ impl Precheck {
                 }
             }
         }
+        let mesh_config = cluster.mesh_config_map().await?;
+        let errors = syncer::review(&mesh_config, &settings.domain).errors;
+        found.rejected.extend((!errors.is_empty()).then(|| (object_ref(&mesh_config), errors.join("; "))));
         Ok(found)
     }
 
