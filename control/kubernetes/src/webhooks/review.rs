@@ -86,7 +86,7 @@ pub(super) fn advise(request: &Value, settings: &Settings) -> AdmissionResponse 
     // proxy.
     if object["kind"] != "Pod" && !text(&object["apiVersion"]).starts_with("meshstore.io/") {
         let errors = response.denial.take().unwrap_or_default();
-        let warning = |error| format!("meshstore will reject this once the namespace has moved from Istio: {error}");
+        let warning = |error| format!("only Istio applies this, and meshstore's proxies do not: {error}");
         response.warnings.extend(errors.lines().map(warning));
     }
     if object["spec"]["gatewayClassName"] == SERVER {

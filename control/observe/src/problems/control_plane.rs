@@ -123,13 +123,21 @@ fn check_member(member: &ObservedMember, observed: &Observations, found: &mut Pr
 
 fn check_configuration(observed: &Observations, found: &mut Problems) {
     let Some(configuration) = &observed.configuration else {
-        return found.mark_unknown(&[kinds::ROLLOUT_ROLLED_BACK, kinds::CONFIG_UNREADABLE]);
+        return found.mark_unknown(&[
+            kinds::ROLLOUT_ROLLED_BACK,
+            kinds::CONFIG_UNREADABLE,
+            kinds::ISTIO_RESOURCE_REJECTED,
+        ]);
     };
-    // The resources of Istio's namespaces are in effect in Istio. `mesh analyze` lists them as obstacles to a move.
-    let of_mesh =
-        configuration.unreadable().filter(|one| !is_left_to_istio(configuration, namespace_of(&one.resource)));
-    let unreadable = of_mesh.map(|one| format!("{}: {}", one.resource, one.message));
-    found.add_group(kinds::CONFIG_UNREADABLE, "Stored resources cannot be decoded, and fail closed", unreadable);
+    // A resource in a namespace of Istio is still in effect for Istio's proxies.
+    let (of_istio, own): (Vec<_>, _) =
+        configuration.unreadable().partition(|one| is_left_to_istio(configuration, namespace_of(&one.resource)));
+    for (kind, summary, unreadable) in [
+        (kinds::CONFIG_UNREADABLE, "Stored resources cannot be decoded, and fail closed", own),
+        (kinds::ISTIO_RESOURCE_REJECTED, "Resources in Istio's namespaces are not applied by this mesh", of_istio),
+    ] {
+        found.add_group(kind, summary, unreadable.iter().map(|one| format!("{}: {}", one.resource, one.message)));
+    }
     for rollout in observed.rollouts.iter().filter(|rollout| rollout.state.phase == Phase::RolledBack) {
         let [namespace, name, canary] = [&rollout.id.namespace, &rollout.id.name, &rollout.state.canary];
         let summary = format!("The rollout of {namespace}/{name} to {canary} is rolled back.");

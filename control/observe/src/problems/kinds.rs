@@ -140,6 +140,9 @@ kinds! {
     ROUTE_CLOSED: "MeshRouteClosed", Warning, Some(120), 30,
         "A route is closed, because a reference is missing or a setting cannot be enforced.",
         "Correct the field that the problem names. 'meshstore mesh analyze' shows more.";
+    ISTIO_RESOURCE_REJECTED: "MeshIstioResourceRejected", Warning, Some(120), 30,
+        "The mesh cannot apply a resource in a namespace of Istio. Its own callers do not follow that resource.",
+        "Replace what the mesh does not support, before the namespace or its callers move. 'meshstore mesh analyze' shows more.";
     PROTECTION_WITHOUT_TARGET: "MeshProtectionWithoutTarget", Warning, Some(120), 30,
         "None of the targets of a policy or of a protecting RouteSettings exists.",
         "If the target was renamed, it is unprotected now: correct targetRefs. Otherwise delete the resource.";

@@ -25,7 +25,11 @@ impl Record {
         }
         let is_policy = self.key.group == SECURITY || known.as_ref().is_some_and(|id| id.kind == Kind::RouteSettings);
         // A route that was never valid has never protected anything, and must not take a host from other routes.
-        if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
+        // TLS origination is the exception: Istio may have applied it, and without it the calls would be plaintext.
+        let kind = known.as_ref().map(|id| id.kind);
+        let protects_calls = kind == Some(Kind::BackendTlsPolicy)
+            || kind == Some(Kind::DestinationRule) && originates_tls(&self.raw_json["spec"]);
+        if !is_policy && !protects_calls && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
         }
         // A ProxySettings may remove headers that the workload trusts, or limit request bodies.
@@ -33,7 +37,7 @@ impl Record {
         let is_policy = is_policy || self.is_unloadable_limit();
         let backend = json!([{"name": UNRESOLVABLE, "port": 1}]);
         let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);
-        let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
+        let (kind, scope, spec): (_, &[&str], _) = match kind {
             Some(kind @ Kind::PeerAuthentication) => (kind, &["selector"], json!({"mtls": {"mode": "STRICT"}})),
             Some(kind @ Kind::RouteSettings) => {
                 (kind, &["targetRefs"], json!({"basicAuth": {"secretName": UNRESOLVABLE}}))
@@ -188,6 +192,17 @@ fn deny_all() -> Value {
     json!({"action": "DENY", "rules": [{}]})
 }
 
+/// Whether any traffic policy in this part of a `DestinationRule` originates TLS.
+fn originates_tls(part: &Value) -> bool {
+    match part {
+        Value::Array(items) => items.iter().any(originates_tls),
+        Value::Object(fields) => {
+            matches!(part["tls"]["mode"].as_str(), Some("SIMPLE" | "MUTUAL")) || fields.values().any(originates_tls)
+        }
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use types::Revision;
@@ -204,6 +219,22 @@ mod tests {
         assert!(record.content.is_err(), "{id}");
         let document: Value = serde_json::from_str(&record.substitute()?.to_json()).unwrap();
         Some(document["spec"].clone())
+    }
+
+    #[test]
+    fn a_rule_that_was_never_valid_closes_its_host_only_if_it_originates_tls() {
+        for (mode, is_closed) in [("SIMPLE", true), ("ISTIO_MUTUAL", false)] {
+            let spec =
+                json!({"host": "a.example.com", "subsets": [{"name": "a", "trafficPolicy": {"tls": {"mode": mode}}}]});
+            let status = crate::Status { never_valid: true, ..crate::Status::default() };
+            let json =
+                json!({"metadata": {"name": "a", "namespace": "shop"}, "spec": spec, "status": status}).to_string();
+            let version = Version { created: Revision::FIRST, modified: Revision::FIRST, generation: 1, lease: None };
+            let record =
+                Record::decode(Key::from(&Id::new(Kind::DestinationRule, "shop", "a")), version, Ok(json.as_bytes()));
+            assert!(matches!(record.content, Err(UnreadableResource::NeverValid(_))));
+            assert_eq!(record.substitute().is_some(), is_closed, "{mode}");
+        }
     }
 
     #[test]
