@@ -1,14 +1,14 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2027-01-03T11:46:39Z"
+date: "2027-01-08T15:50:12Z"
 gatewayAPIChannel: experimental
-gatewayAPIVersion: v1.6.3
+gatewayAPIVersion: v1.7.1
 implementation:
   contact:
   - none
   organization: meshstore
   project: meshstore
-  url: none
-  version: 0.4.0
+  url: https://none.invalid
+  version: 0.5.0
 kind: ConformanceReport
 mode: default
 profiles:
@@ -16,7 +16,7 @@ profiles:
     result: success
     statistics:
       Failed: 0
-      Passed: 2
+      Passed: 3
       Skipped: 0
   name: MESH-GRPC
   summary: Core tests succeeded.
