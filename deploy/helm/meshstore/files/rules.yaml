@@ -207,6 +207,12 @@ groups:
     keep_firing_for: 30s
     labels: {severity: warning}
     annotations: {summary: "A route is closed, because a reference is missing or a setting cannot be enforced.", description: "Correct the field that the problem names. 'meshstore mesh analyze' shows more."}
+  - alert: MeshIstioResourceRejected
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshIstioResourceRejected"}) == 1
+    for: 120s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "The mesh cannot apply a resource in a namespace of Istio. Its own callers do not follow that resource.", description: "Replace what the mesh does not support, before the namespace or its callers move. 'meshstore mesh analyze' shows more."}
   - alert: MeshProtectionWithoutTarget
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProtectionWithoutTarget"}) == 1
     for: 120s
