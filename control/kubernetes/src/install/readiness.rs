@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     json::text,
-    names::{NODE_AGENT, SERVER, WEBHOOK_PORT, server_name},
+    names::{INJECT_LABEL, NODE_AGENT, SERVER, WEBHOOK_PORT, server_name},
 };
 
 /// The name of the webhook that validates namespaces. Unlike the other one, it needs no CRD.
@@ -115,6 +115,8 @@ pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> 
     // Validation fails open, so only a denial shows that the Service, the network and the certificate work.
     let mut invalid = reference("v1", "Namespace", "", "meshstore-install-check");
     invalid["metadata"]["annotations"] = json!({"sidecar.istio.io/proxyCPU": "invalid"});
+    // Without our label, the namespace would belong to Istio in a cluster that has it, and only get a warning.
+    invalid["metadata"]["labels"] = json!({INJECT_LABEL: "enabled"});
     match cluster.apply(&invalid, true).await {
         Err(error) if error.to_string().contains(VALIDATING_WEBHOOK) => Ok(None),
         Err(error) => Ok(Some(error.to_string())),
