@@ -282,6 +282,15 @@ step "the service moves"
 move shop meshstore
 check_traffic
 
+step "a policy of the moved service sees the clients of Istio's gateway"
+k apply -f - <<<"{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: private}, spec: {action: DENY, rules: [{
+  from: [{source: {remoteIpBlocks: [$(kubectl -n outside get pods -l app=visitor -o jsonpath='{.items[0].status.podIP}')]}}],
+  to: [{operation: {ports: ['8080'], paths: [/private]}}]}]}}"
+check 'label that namespace meshstore.io/trusted=true' "$MESHSTORE" mesh analyze
+kubectl label namespace late meshstore.io/trusted=true
+expect 403 kubectl -n outside exec deployment/visitor -- wget -qO- -U visitor-0 http://edge-istio.late/private
+k delete authorizationpolicy private
+
 step "the service moves back"
 move_one_pod istio
 check_traffic

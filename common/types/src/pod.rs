@@ -104,6 +104,8 @@ pub const OUTBOUND_ONLY_LABEL: &str = "meshstore.io/outbound-only";
 /// The label of the `WorkloadEntry` of a pod whose sidecar is Istio's. Such a pod accepts mTLS, but has no proxy of
 /// this mesh.
 pub const ISTIO_SIDECAR_LABEL: &str = "meshstore.io/istio-sidecar";
+/// The label of the `WorkloadEntry` of a pod that runs Istio's proxy as a gateway.
+pub const ISTIO_GATEWAY_LABEL: &str = "meshstore.io/istio-gateway";
 
 /// The label of a namespace or a pod by which the node agent runs the proxies: `node`. A pod opts out by `none`.
 pub const MODE_LABEL: &str = "meshstore.io/dataplane-mode";

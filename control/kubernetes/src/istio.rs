@@ -25,6 +25,12 @@ pub(crate) fn accepts_mtls(pod: &Value) -> bool {
     has_proxy(pod) && has_mtls_label(pod) && pod["spec"]["hostNetwork"] != true
 }
 
+/// Whether a pod is one of Istio's gateways. Istio's agent calls that role `router`.
+pub(crate) fn is_gateway(pod: &Value) -> bool {
+    let proxy = named(&pod["spec"]["containers"], ISTIO_CONTAINER);
+    proxy.is_some_and(|proxy| items(&proxy["args"]).starts_with(&[json!("proxy"), json!("router")]))
+}
+
 /// Whether istiod tells its proxies to call a pod by mTLS.
 pub(crate) fn has_mtls_label(pod: &Value) -> bool {
     pod["metadata"]["labels"][TLS_MODE_LABEL] == SIDECAR_TLS_MODE

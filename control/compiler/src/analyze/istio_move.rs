@@ -30,7 +30,7 @@ const KINDS_OF_HOSTS: [&str; 8] = [
     "VirtualService",
 ];
 
-/// The namespaces that have Istio's sidecars, or a label that asks Istio for proxies.
+/// The namespaces that have Istio's proxies, or a label that asks Istio for proxies.
 pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
     let labelled = snapshot.all::<Namespace>().map(|(stored, _)| &stored.resource).filter(|namespace| {
         let label = |key| namespace.labels.get(key).map(String::as_str);
@@ -38,7 +38,8 @@ pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
         (is_injected || label(ISTIO_MODE_LABEL) == Some("ambient"))
             && !namespace.annotations.contains_key(IN_MESH_ANNOTATION)
     });
-    let pods = snapshot.all::<WorkloadEntry>().filter(|(_, entry)| entry.has_istio_sidecar());
+    let pods =
+        snapshot.all::<WorkloadEntry>().filter(|(_, entry)| entry.has_istio_sidecar() || entry.is_istio_gateway());
     let names = labelled.map(|namespace| &namespace.id.name).chain(pods.map(|(stored, _)| &stored.id().namespace));
     names.cloned().collect()
 }

@@ -114,11 +114,7 @@ impl<'a> DestinationPod<'a> {
         let identity = format!("spiffe://{}/ns/{namespace}/sa/{}", context.trust_domain, entry.service_account);
         let server_name = format!("{MESH_SNI_PREFIX}pod");
         let mutual_tls = tls::upstream(
-            &SanPolicy::OneOf(clusters::transport::with_aliases(
-                vec![identity],
-                &context.snapshot,
-                &context.trust_domain,
-            )),
+            &SanPolicy::OneOf(context.snapshot.mesh_config.with_aliases(vec![identity], &context.trust_domain)),
             server_name,
             resources::Protocol::Tcp,
             MeshSecrets::default(),

@@ -3,6 +3,8 @@
 //! - A workload can register as a gateway only if an administrator has made its service account one.
 //! - In Kubernetes, any user who may create a pod can run a gateway. Such a gateway is trusted only in its own
 //!   namespace, unless that is trusted.
+//! - Istio's gateway pods are trusted by the same rule. Otherwise a policy on the client's address would stop matching
+//!   when a workload behind such a gateway moves to this mesh.
 
 use resources::{
     StoredResource,
@@ -15,9 +17,17 @@ use super::{
     snapshot::ChangedResource,
 };
 
-/// The number of registered gateways, by namespace and service account.
+/// The number of registered gateways of each service account.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GatewayServiceAccounts(OrderedMap<(String, String), usize>);
+pub(crate) struct GatewayServiceAccounts(OrderedMap<ServiceAccount, usize>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ServiceAccount {
+    namespace: String,
+    name: String,
+    /// Whether its gateways are Istio's. The mesh does not configure those.
+    is_of_istio: bool,
+}
 
 impl GatewayServiceAccounts {
     /// Applies a change of the configuration. It records a change in `history` only if a service account gets its first
@@ -35,30 +45,34 @@ impl GatewayServiceAccounts {
         }
     }
 
-    /// The namespace of each service account, in order.
+    /// The namespace of each service account with gateways of this mesh, in order.
     pub(crate) fn namespaces(&self) -> impl Iterator<Item = &str> {
         record_read(|| Read::GatewayServiceAccounts);
-        self.0.keys().map(|(namespace, _)| namespace.as_str())
+        self.0.keys().filter(|one| !one.is_of_istio).map(|one| one.namespace.as_str())
     }
 
     /// The SPIFFE IDs of the gateways that the sidecars of the namespace `own` trust, in order.
     pub(crate) fn identities(&self, snapshot: &Snapshot, own: &str, trust_domain: &TrustDomain) -> Vec<String> {
         record_read(|| Read::GatewayServiceAccounts);
-        self.0
-            .keys()
-            .filter(|(namespace, _)| namespace == own || !has_untrusted_gateways(snapshot, namespace))
-            .map(|(namespace, service_account)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{service_account}"))
-            .collect()
+        let trusted =
+            self.0.keys().filter(|one| one.namespace == own || !has_untrusted_gateways(snapshot, &one.namespace));
+        let identities = trusted.flat_map(|ServiceAccount { namespace, name, is_of_istio }| {
+            let identity = vec![format!("spiffe://{trust_domain}/ns/{namespace}/sa/{name}")];
+            if *is_of_istio { snapshot.mesh_config.with_aliases(identity, trust_domain) } else { identity }
+        });
+        identities.collect()
     }
 }
 
-/// `None` unless the resource is the entry of a registered gateway.
-fn service_account(stored: &StoredResource) -> Option<(String, String)> {
+/// `None` unless the resource is the entry of a registered gateway, or of one of Istio's gateway pods.
+fn service_account(stored: &StoredResource) -> Option<ServiceAccount> {
     let workload = stored.spec::<WorkloadEntry>()?;
-    let is_gateway =
-        (workload.is_pod() || workload.ports.is_empty()) && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
-    (is_gateway && !workload.service_account.is_empty())
-        .then(|| (stored.id().namespace.clone(), workload.service_account.clone()))
+    let is_own = (workload.is_pod() || workload.ports.is_empty()) && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
+    ((is_own || workload.is_istio_gateway()) && !workload.service_account.is_empty()).then(|| ServiceAccount {
+        namespace: stored.id().namespace.clone(),
+        name: workload.service_account.clone(),
+        is_of_istio: !is_own,
+    })
 }
 
 #[cfg(test)]
@@ -67,6 +81,17 @@ mod tests {
         mesh::Mesh,
         testing::{istio, mesh, trust_domain, with},
     };
+
+    #[test]
+    fn a_gateway_of_istio_is_believed_in_its_own_trust_domain_and_is_not_ours() {
+        let entry = "address: 10.0.0.1, serviceAccount: edge, labels: {meshstore.io/istio-gateway: 'true'}";
+        let config = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, \
+                      data: {mesh: '{trustDomainAliases: [istio.example], caCertificates: [{pem: a}]}'}}";
+        let now = Mesh::new(with(&mesh(config), &istio("WorkloadEntry", "edge", entry)), None);
+        let identities = now.gateway_service_accounts.identities(&now.snapshot, "default", &trust_domain());
+        assert!(identities.contains(&"spiffe://istio.example/ns/default/sa/edge".to_owned()), "{identities:?}");
+        assert_eq!(now.gateway_service_accounts.namespaces().count(), 0);
+    }
 
     #[test]
     fn the_gateway_of_a_kubernetes_namespace_is_trusted_elsewhere_only_by_a_label() {

@@ -20,7 +20,6 @@ use types::pod::MANAGED_LABEL;
 
 use super::{
     Mesh, Snapshot, east_west_gateway,
-    istio_namespaces::has_istio,
     namespace_trust::{is_from_untrusted_namespace, is_trusted_name},
 };
 use crate::proxy::Proxy;
@@ -51,14 +50,12 @@ pub(crate) fn selects_only_untrusted_pods(mesh: &Mesh, stored: &StoredResource, 
         && selected.iter().all(|proxy| proxy.pod.is_some() && !trusts_pods_of(&mesh.snapshot, stored, &proxy.namespace))
 }
 
-/// The Gateways of Istio's API that this mesh has to serve. In a cluster with Istio, that leaves out each Gateway that
-/// selects a pod without our proxy, because such a pod is Istio's gateway.
+/// The Gateways of Istio's API that this mesh has to serve. That leaves out each one that selects a gateway of Istio.
 pub(crate) fn own_gateways(snapshot: &Snapshot) -> impl Iterator<Item = (&StoredResource, &Gateway)> {
-    let pods = has_istio(snapshot).then(|| snapshot.all::<WorkloadEntry>()).into_iter().flatten().map(|(_, pod)| pod);
-    let others: Vec<_> =
-        pods.filter(|pod| pod.is_pod() && !pod.has_istio_sidecar() && pod.label(TLS_MODE_LABEL).is_empty()).collect();
     let all = snapshot.all::<Gateway>().map(|(stored, gateway)| (&**stored, gateway));
-    all.filter(move |(_, gateway)| !others.iter().any(|pod| selects(&gateway.selector, &pod.labels)))
+    let of_istio: Vec<_> =
+        snapshot.all::<WorkloadEntry>().map(|(_, pod)| pod).filter(|pod| pod.is_istio_gateway()).collect();
+    all.filter(move |(_, gateway)| !of_istio.iter().any(|pod| selects(&gateway.selector, &pod.labels)))
 }
 
 fn trusts_pods_of(snapshot: &Snapshot, gateway: &StoredResource, namespace: &str) -> bool {
@@ -90,16 +87,10 @@ mod tests {
     fn a_gateway_is_ours_unless_istio_has_a_pod_for_it() {
         let servers = "servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]";
         let gateway = mesh(&istio("Gateway", "a", &format!("selector: {{istio: ingress}}, {servers}")));
-        let with_istiod = with(
-            &gateway,
-            "{apiVersion: v1, kind: Namespace, metadata: {name: kube-system, annotations: {meshstore.io/uid: u}}}\n---\n\
-             {apiVersion: v1, kind: Service, metadata: {name: istiod, namespace: istio-system}, spec: {ports: [{port: 1}]}}",
-        );
-        let ours = ", security.istio.io/tlsMode: disabled";
-        for (before, label, expected) in [(&with_istiod, "", 0), (&with_istiod, ours, 1), (&gateway, "", 1)] {
-            let labels = format!("istio: ingress, meshstore.io/pod-uid: a{label}");
-            let pod = istio("WorkloadEntry", "p", &format!("address: 10.0.0.1, labels: {{{labels}}}"));
-            assert_eq!(own_gateways(&with(before, &pod)).count(), expected, "{labels}");
+        for (label, expected) in [("meshstore.io/istio-gateway: 'true'", 0), ("security.istio.io/tlsMode: disabled", 1)]
+        {
+            let pod = istio("WorkloadEntry", "p", &format!("address: 10.0.0.1, labels: {{istio: ingress, {label}}}"));
+            assert_eq!(own_gateways(&with(&gateway, &pod)).count(), expected, "{label}");
         }
     }
 }

@@ -49,7 +49,7 @@ pub struct Precheck {
 impl Precheck {
     pub(super) async fn run(cluster: &Cluster, settings: &Settings) -> Result<Self, InstallError> {
         let mut found = Self { has_istio: cluster.has_istio().await?, ..Self::default() };
-        // The check of a pod needs its namespace, and that of a Gateway needs the pods.
+        // The check of a pod needs its namespace, and those of Gateways and policies need the pods.
         let builtin = [Source::Kind(Kind::Namespace), Source::Kind(Kind::Service), Source::Pod];
         for source in builtin.into_iter().chain(Source::custom()) {
             for version in source.versions() {
@@ -84,6 +84,8 @@ impl Precheck {
         }
         if source == Source::Kind(Kind::Gateway) {
             self.check_gateway(object);
+        } else if source == Source::Kind(Kind::AuthorizationPolicy) {
+            self.check_client_addresses(object);
         } else if source == Source::Kind(Kind::Namespace) {
             let name = text(&metadata["name"]);
             self.in_mesh.extend(labels.add_to_mesh(metadata).then(|| name.to_owned()));
@@ -102,7 +104,7 @@ impl Precheck {
         } else if istio::has_proxy(pod) {
             let shared = metadata["generateName"].as_str().map(|prefix| format!("Pod {namespace}/{prefix}*"));
             let name = shared.unwrap_or_else(|| object_ref(pod));
-            if !istio::accepts_mtls(pod) && !self.is_trusted(namespace) {
+            if istio::is_gateway(pod) && !self.is_trusted(namespace) {
                 self.untrusted_gateways.insert(name.clone(), metadata["labels"].clone());
             }
             let rejection = rejection_after_move(pod, self.namespaces.get(namespace).unwrap_or(&Value::Null), settings);
@@ -119,6 +121,20 @@ impl Precheck {
                 let message = format!("it would stop serving the {gateway}: label its namespace {TRUSTED_LABEL}=true");
                 self.broken_by_move.insert(pods.clone(), message);
             }
+        }
+    }
+
+    /// Unlike Istio's, our sidecar takes a client's address only from the gateways of its own or a trusted namespace.
+    fn check_client_addresses(&mut self, policy: &Value) {
+        let rules = policy["spec"]["rules"].to_string();
+        let reads_address =
+            ["\"remoteIpBlocks\"", "\"notRemoteIpBlocks\"", "\"remote.ip\""].iter().any(|one| rules.contains(one));
+        let mut namespaces = self.untrusted_gateways.keys().map(|pods| namespace_of(pods));
+        if reads_address && let Some(other) = namespaces.find(|other| policy["metadata"]["namespace"] != *other) {
+            let message = format!(
+                "it would not see the addresses of the clients of the gateway in {other}: label that namespace {TRUSTED_LABEL}=true"
+            );
+            self.broken_by_move.insert(object_ref(policy), message);
         }
     }
 
@@ -213,13 +229,21 @@ mod tests {
         let gateway = object("Gateway", "shop", json!({"selector": {"istio": "ingress"}, "servers": [server]}));
         let routes = json!({"hosts": ["web.shop.svc.cluster.local"], "http": [{"directResponse": {"status": 403}}]});
         let route = object("VirtualService", "edge", routes);
-        for (trusted, expected) in [("false", &["Pod edge/a", "VirtualService edge/a"][..]), ("true", &[])] {
+        let policy = object(
+            "AuthorizationPolicy",
+            "shop",
+            json!({"rules": [{"when": [{"key": "remote.ip", "values": ["10.0.0.1"]}]}]}),
+        );
+        for (trusted, expected) in
+            [("false", &["AuthorizationPolicy shop/a", "Pod edge/a", "VirtualService edge/a"][..]), ("true", &[])]
+        {
             let namespace =
                 json!({"kind": "Namespace", "metadata": {"name": "edge", "labels": {TRUSTED_LABEL: trusted}}});
             let mut found = Precheck::default();
             found.check(Source::Kind(Kind::Namespace), &namespace, &Settings::default());
             found.check(Source::Pod, &pod, &Settings::default());
             found.check(Source::Kind(Kind::Gateway), &gateway, &Settings::default());
+            found.check(Source::Kind(Kind::AuthorizationPolicy), &policy, &Settings::default());
             found.check(Source::Kind(Kind::VirtualService), &route, &Settings::default());
             assert_eq!(found.obstacles().iter().map(|one| one.resource.as_str()).collect::<Vec<_>>(), expected);
         }

@@ -21,8 +21,9 @@ use resources::{
 };
 use serde_json::{Value, json};
 use types::pod::{
-    CONTAINER, ISTIO_SIDECAR_LABEL, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL,
-    TERMINATING, TERMINATING_UNREADY, UID_LABEL, UNREADY, WORKLOAD_LABEL, entry_name,
+    CONTAINER, ISTIO_GATEWAY_LABEL, ISTIO_SIDECAR_LABEL, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL,
+    SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING, TERMINATING_UNREADY, UID_LABEL, UNREADY, WORKLOAD_LABEL,
+    entry_name,
 };
 
 use super::{
@@ -197,6 +198,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
         (ISTIO_SIDECAR_LABEL, (tls_mode.is_none() && istio::accepts_mtls(pod)).then_some("true")),
+        (ISTIO_GATEWAY_LABEL, istio::is_gateway(pod).then_some("true")),
         (STATE_LABEL, state),
         (NODE_LABEL, spec["nodeName"].as_str()),
         (OUTBOUND_ONLY_LABEL, is_outbound_only.then_some("true")),

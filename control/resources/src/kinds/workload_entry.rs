@@ -75,7 +75,7 @@ pub fn is_internal_label(key: &str) -> bool {
 }
 
 /// The labels that only the control plane gives to a pod.
-const POD_LABELS: [&str; 7] = [
+const POD_LABELS: [&str; 8] = [
     pod::UID_LABEL,
     pod::STATE_LABEL,
     pod::NAME_LABEL,
@@ -83,6 +83,7 @@ const POD_LABELS: [&str; 7] = [
     pod::SECOND_ADDRESS_LABEL,
     pod::WORKLOAD_LABEL,
     pod::ISTIO_SIDECAR_LABEL,
+    pod::ISTIO_GATEWAY_LABEL,
 ];
 
 /// A label by which a `WorkloadEntry` claims to be that of a pod.
@@ -144,6 +145,11 @@ impl WorkloadEntry {
     /// Whether it is the entry of a pod with Istio's sidecar.
     pub fn has_istio_sidecar(&self) -> bool {
         self.labels.contains_key(pod::ISTIO_SIDECAR_LABEL)
+    }
+
+    /// Whether it is the entry of one of Istio's gateway pods.
+    pub fn is_istio_gateway(&self) -> bool {
+        self.labels.contains_key(pod::ISTIO_GATEWAY_LABEL)
     }
 
     /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call

@@ -34,7 +34,7 @@ use crate::{
         wire::{fields, string_value},
     },
     mesh::{
-        Mesh, Snapshot,
+        Mesh,
         gateway_api::{BackendTls, backend_tls, client_certificate},
     },
     proxy::Proxy,
@@ -121,25 +121,13 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
     // namespace.
     let accept = if identities.is_empty() {
         let prefix = format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace());
-        SanPolicy::Prefixes(with_aliases(vec![prefix], destination.snapshot, trust_domain))
+        SanPolicy::Prefixes(destination.snapshot.mesh_config.with_aliases(vec![prefix], trust_domain))
     } else {
-        SanPolicy::OneOf(with_aliases(identities, destination.snapshot, trust_domain))
+        SanPolicy::OneOf(destination.snapshot.mesh_config.with_aliases(identities, trust_domain))
     };
     let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
     let secrets = MeshSecrets { directory: destination.caller.secrets_dir.as_deref(), peer: None };
     tls::upstream(&accept, sni, protocol, secrets)
-}
-
-/// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's
-/// `ExpandWithTrustDomains`.
-pub(crate) fn with_aliases(uris: Vec<String>, snapshot: &Snapshot, trust_domain: &TrustDomain) -> Vec<String> {
-    let mut aliases = snapshot.mesh_config.external_trust_domains(trust_domain);
-    aliases.retain(|external| snapshot.mesh_config.trust_domains(trust_domain).contains(external));
-    let own = format!("spiffe://{trust_domain}/");
-    let paths = uris.iter().filter_map(|uri| uri.strip_prefix(&own));
-    let expanded: Vec<_> =
-        paths.flat_map(|path| aliases.iter().map(move |alias| format!("spiffe://{alias}/{path}"))).collect();
-    uris.into_iter().chain(expanded).collect()
 }
 
 /// A SPIFFE ID as configuration names it, in which `cluster.local` means our own trust domain, as in Istio.

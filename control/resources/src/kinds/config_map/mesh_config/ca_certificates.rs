@@ -45,6 +45,18 @@ impl MeshConfig {
         self.by_trust_domain(own).map(|(trust_domain, _)| trust_domain).filter(|other| other != own.as_str()).collect()
     }
 
+    /// Adds to SPIFFE IDs of the trust domain `own` the same paths in those of its aliases that an external CA issues
+    /// for. Source: Istio's `ExpandWithTrustDomains`.
+    pub fn with_aliases(&self, uris: Vec<String>, own: &TrustDomain) -> Vec<String> {
+        let mut aliases = self.external_trust_domains(own);
+        aliases.retain(|external| self.trust_domains(own).contains(external));
+        let prefix = format!("spiffe://{own}/");
+        let paths = uris.iter().filter_map(|uri| uri.strip_prefix(&prefix));
+        let expanded: Vec<_> =
+            paths.flat_map(|path| aliases.iter().map(move |alias| format!("spiffe://{alias}/{path}"))).collect();
+        uris.into_iter().chain(expanded).collect()
+    }
+
     /// Whether the mesh runs *beside Istio*: it trusts an external CA for its own trust domain, or for an alias of it.
     /// A service account is then the same principal in both meshes, and their pods call each other by mTLS.
     pub fn is_beside_istio(&self) -> bool {
