@@ -101,10 +101,10 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
         of_proxies = unenforced::check(&live.proxies, &changed.collect());
     }
     input.add_files(parsed, &deleted);
-    let of_istio = istio_move::namespaces(&input.snapshot);
+    let of_istio = istio_move::IstioMove::of(&input.snapshot);
     let [invalid, mut warnings] = input.check(live.map(|live| live.trust_domain.clone()));
     errors.extend(invalid);
-    istio_move::add_verdicts(&of_istio, &errors, live.and_then(|live| live.obstacles.as_deref()), &mut warnings);
+    istio_move::add_verdicts(of_istio, &errors, live.and_then(|live| live.obstacles.as_deref()), &mut warnings);
     let errors = errors.into_iter().map(|diagnostic| (diagnostic, Level::Error));
     let leveled = |warning: Diagnostic| {
         let level = warning.code.map_or(Level::Warning, level);

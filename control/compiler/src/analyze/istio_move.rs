@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use resources::{
     Code, Diagnostic, ROOT_NAMESPACE,
     kinds::{
+        authorization_policy::AuthorizationPolicy,
         namespace::{IN_MESH_ANNOTATION, Namespace},
         workload_entry::WorkloadEntry,
     },
@@ -30,8 +31,50 @@ const KINDS_OF_HOSTS: [&str; 8] = [
     "VirtualService",
 ];
 
+/// What a configuration says about a move from Istio.
+pub(super) struct IstioMove {
+    /// The namespaces that use Istio.
+    namespaces: BTreeSet<String>,
+    /// The policies that Istio's proxies would no longer apply to the callers that have moved, in any namespace.
+    missed_policies: Vec<Diagnostic>,
+}
+
+impl IstioMove {
+    pub(super) fn of(snapshot: &Snapshot) -> Self {
+        let namespaces = namespaces(snapshot);
+        let is_of_istio = |namespace: &String| namespace == ROOT_NAMESPACE || namespaces.contains(namespace);
+        let policies = snapshot.all::<AuthorizationPolicy>().filter(|(stored, _)| is_of_istio(&stored.id().namespace));
+        let missed = policies.filter_map(|(stored, policy)| {
+            let principal = principals(policy).find(|principal| misses_aliases(principal))?;
+            Some(Diagnostic {
+                code: Some(Code::MoveBlocked),
+                resource: stored.id().to_string(),
+                message: format!("at Istio's proxies, the principal {principal} matches no caller that has moved"),
+                suggestion: "write all five parts, as in cluster.local/ns/NAMESPACE/sa/*, or use namespaces".to_owned(),
+                ..Diagnostic::default()
+            })
+        });
+        Self { missed_policies: missed.collect(), namespaces }
+    }
+}
+
+fn principals(policy: &AuthorizationPolicy) -> impl Iterator<Item = &String> {
+    policy.rules.iter().flat_map(|rule| {
+        let sources = rule.from.iter().flatten().filter_map(|from| from.source.as_ref());
+        let conditions = rule.when.iter().filter(|when| when.key == "source.principal");
+        let of_sources = sources.flat_map(|source| source.principals.iter().chain(&source.not_principals));
+        of_sources.chain(conditions.flat_map(|when| when.values.iter().chain(&when.not_values)))
+    })
+}
+
+/// Whether a principal names a trust domain to which istiod adds no aliases. It adds them only to the form
+/// `DOMAIN/ns/NAMESPACE/sa/NAME`. Source: `ReplaceTrustDomainAliases` in Istio.
+fn misses_aliases(principal: &str) -> bool {
+    !principal.starts_with('*') && principal.split('/').count() != 5
+}
+
 /// The namespaces that have Istio's proxies, or a label that asks Istio for proxies.
-pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
+fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
     let labelled = snapshot.all::<Namespace>().map(|(stored, _)| &stored.resource).filter(|namespace| {
         let label = |key| namespace.labels.get(key).map(String::as_str);
         let is_injected = label("istio-injection").map_or(label("istio.io/rev").is_some(), |value| value == "enabled");
@@ -44,10 +87,10 @@ pub(super) fn namespaces(snapshot: &Snapshot) -> BTreeSet<String> {
     names.cloned().collect()
 }
 
-/// Adds a verdict to `warnings` for each of `namespaces`. `errors` has the rejections. `of_cluster` has the obstacles
-/// among the objects of Kubernetes, if those were read.
+/// Adds a verdict to `warnings` for each namespace that uses Istio. `errors` has the rejections. `of_cluster` has the
+/// obstacles among the objects of Kubernetes, if those were read.
 pub(super) fn add_verdicts(
-    namespaces: &BTreeSet<String>,
+    IstioMove { namespaces, missed_policies }: IstioMove,
     errors: &[Diagnostic],
     of_cluster: Option<&[Diagnostic]>,
     warnings: &mut Vec<Diagnostic>,
@@ -66,13 +109,15 @@ pub(super) fn add_verdicts(
     let is_of_hosts =
         |resource: &&str| resource.split_once(' ').is_some_and(|(kind, _)| KINDS_OF_HOSTS.contains(&kind));
     let of_hosts: Vec<_> = obstacles.iter().map(String::as_str).filter(is_of_hosts).collect();
-    for namespace in namespaces {
+    for namespace in &namespaces {
         // The resources of the root namespace apply to all workloads.
         let own = obstacles.iter().filter(|resource| [namespace, ROOT_NAMESPACE].contains(&namespace_of(resource)));
-        let (code, message) = verdict(&own.map(String::as_str).collect::<Vec<_>>(), &of_hosts, of_cluster.is_some());
+        let all: BTreeSet<_> = own.chain(missed_policies.iter().map(|one| &one.resource)).map(String::as_str).collect();
+        let (code, message) = verdict(&Vec::from_iter(all), &of_hosts, of_cluster.is_some());
         let resource = format!("Namespace {namespace}");
         warnings.push(Diagnostic { code: Some(code), resource, message, ..Diagnostic::default() });
     }
+    warnings.extend(missed_policies);
 }
 
 /// `own`: the obstacles of the namespace. `of_hosts`: those of all namespaces that affect the callers of a host.
@@ -154,6 +199,20 @@ mod tests {
             "Namespace shop: nothing stops its move from Istio, unless it calls a host of DestinationRule bank/a",
         ];
         assert_eq!(verdicts(&format!("{rule}{host}"), Some(Vec::new())), expected);
+    }
+
+    #[test]
+    fn a_principal_that_istiod_gives_no_alias_stops_all_callers() {
+        for (principal, stops) in
+            [("cluster.local/ns/shop/*", true), ("cluster.local/ns/shop/sa/*", false), ("*/sa/a", false)]
+        {
+            let policy = format!(
+                "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: a, namespace: bank}}, \
+                 spec: {{action: DENY, rules: [{{from: [{{source: {{principals: ['{principal}']}}}}]}}]}}}}"
+            );
+            let found = verdicts(&policy, None);
+            assert_eq!(found[1].ends_with("stopped by AuthorizationPolicy bank/a"), stops, "{found:?}");
+        }
     }
 
     #[test]
