@@ -52,7 +52,7 @@ create_namespace() { # NAME LABEL...
 # Fails unless the command fails with this text.
 refused() { # TEXT COMMAND...
   local output
-  output=$("${@:2}" 2>&1) && fail "${*:2} has succeeded"
+  output=$("${@:2}" 2>&1) && fail "${*:2} has succeeded: $output"
   [[ $output == *"$1"* ]] || fail "${*:2} printed no '$1', but: $output"
 }
 
