@@ -239,6 +239,8 @@ doctor
 check_traffic
 
 step "meshstore leaves Istio's namespaces alone"
+# The first installation may have ended before the servers knew of Istio. An upgrade has to work afterwards, too.
+"$MESHSTORE" install --accept-ignored
 kubectl -n late delete destinationrule tunnel
 apply_unsupported late >"$WORK/admission" 2>&1 || fail "Istio's namespace must admit Istio's YAML: $(<"$WORK/admission")"
 check Warning grep POST "$WORK/admission"
