@@ -20,6 +20,7 @@ use types::pod::MANAGED_LABEL;
 
 use super::{
     Mesh, Snapshot, east_west_gateway,
+    istio_namespaces::is_left_to_istio,
     namespace_trust::{is_from_untrusted_namespace, is_trusted_name},
 };
 use crate::proxy::Proxy;
@@ -51,11 +52,17 @@ pub(crate) fn selects_only_untrusted_pods(mesh: &Mesh, stored: &StoredResource, 
 }
 
 /// The Gateways of Istio's API that this mesh has to serve. That leaves out each one that selects a gateway of Istio.
+/// Any tenant can run a pod that looks like one. So such a pod counts only if the Gateway trusts it, or belongs to
+/// Istio.
 pub(crate) fn own_gateways(snapshot: &Snapshot) -> impl Iterator<Item = (&StoredResource, &Gateway)> {
     let all = snapshot.all::<Gateway>().map(|(stored, gateway)| (&**stored, gateway));
-    let of_istio: Vec<_> =
-        snapshot.all::<WorkloadEntry>().map(|(_, pod)| pod).filter(|pod| pod.is_istio_gateway()).collect();
-    all.filter(move |(_, gateway)| !of_istio.iter().any(|pod| selects(&gateway.selector, &pod.labels)))
+    let of_istio: Vec<_> = snapshot.all::<WorkloadEntry>().filter(|(_, pod)| pod.is_istio_gateway()).collect();
+    all.filter(move |(stored, gateway)| {
+        let mut selected = of_istio.iter().filter(|(_, pod)| selects(&gateway.selector, &pod.labels));
+        !selected.any(|(pod, _)| {
+            trusts_pods_of(snapshot, stored, &pod.id().namespace) || is_left_to_istio(snapshot, &stored.id().namespace)
+        })
+    })
 }
 
 fn trusts_pods_of(snapshot: &Snapshot, gateway: &StoredResource, namespace: &str) -> bool {
@@ -87,10 +94,15 @@ mod tests {
     fn a_gateway_is_ours_unless_istio_has_a_pod_for_it() {
         let servers = "servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]";
         let gateway = mesh(&istio("Gateway", "a", &format!("selector: {{istio: ingress}}, {servers}")));
-        for (label, expected) in [("meshstore.io/istio-gateway: 'true'", 0), ("security.istio.io/tlsMode: disabled", 1)]
-        {
-            let pod = istio("WorkloadEntry", "p", &format!("address: 10.0.0.1, labels: {{istio: ingress, {label}}}"));
-            assert_eq!(own_gateways(&with(&gateway, &pod)).count(), expected, "{label}");
+        let of_istio = "meshstore.io/istio-gateway: 'true'";
+        for (name, label, expected) in [
+            ("p", of_istio, 0),
+            ("istio-system/p", of_istio, 0),
+            ("evil/p", of_istio, 1),
+            ("p", "security.istio.io/tlsMode: disabled", 1),
+        ] {
+            let pod = istio("WorkloadEntry", name, &format!("address: 10.0.0.1, labels: {{istio: ingress, {label}}}"));
+            assert_eq!(own_gateways(&with(&gateway, &pod)).count(), expected, "{name} {label}");
         }
     }
 }
