@@ -200,8 +200,8 @@ impl Planner {
         change.restored_from_editor || self.attribution.author.is_editor()
     }
 
-    /// Stores why a resource is invalid, besides its last valid version. Without one, the invalid version is stored,
-    /// but not used.
+    /// Stores why a resource is invalid, besides its last valid version. Without one, or if that one
+    /// [is weaker](Resource::is_weaker_than), the invalid version is stored, but not used.
     fn mark_invalid(
         &self,
         change: &Change,
@@ -213,7 +213,8 @@ impl Planner {
         let text = |diagnostic: &Diagnostic| {
             format!("{}: {}", diagnostic.field, diagnostic.message).chars().take(STATUS_CHARACTERS_MAX).collect()
         };
-        let valid = current.and_then(|record| record.content.as_ref().ok());
+        let valid =
+            current.and_then(|record| record.content.as_ref().ok()).filter(|valid| !valid.is_weaker_than(invalid));
         let status = Status {
             author: Some(self.attribution.author.clone()),
             rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),

@@ -192,6 +192,17 @@ fn deny_all() -> Value {
     json!({"action": "DENY", "rules": [{}]})
 }
 
+impl Resource {
+    /// Whether this version must not stay in effect for `rejected`, a later one that is invalid. That is so if only the
+    /// later version originates TLS, because the calls would stay in plaintext.
+    pub fn is_weaker_than(&self, rejected: &Self) -> bool {
+        let has_tls = |resource: &Self| {
+            serde_json::from_str::<Value>(&resource.to_json()).is_ok_and(|json| originates_tls(&json["spec"]))
+        };
+        self.id.kind == Kind::DestinationRule && has_tls(rejected) && !has_tls(self)
+    }
+}
+
 /// Whether any traffic policy in this part of a `DestinationRule` originates TLS.
 fn originates_tls(part: &Value) -> bool {
     match part {
@@ -234,6 +245,20 @@ mod tests {
                 Record::decode(Key::from(&Id::new(Kind::DestinationRule, "shop", "a")), version, Ok(json.as_bytes()));
             assert!(matches!(record.content, Err(UnreadableResource::NeverValid(_))));
             assert_eq!(record.substitute().is_some(), is_closed, "{mode}");
+        }
+    }
+
+    #[test]
+    fn a_rule_without_tls_does_not_stand_in_for_one_with_it() {
+        let rule = |mode: &str| {
+            let spec = json!({"host": "a.example.com", "trafficPolicy": {"tls": {"mode": mode}}});
+            let json = json!({"metadata": {"name": "a", "namespace": "shop"}, "spec": spec}).to_string();
+            Resource::from_json(&Id::new(Kind::DestinationRule, "shop", "a"), json.as_bytes()).unwrap()
+        };
+        for (valid, rejected, expected) in
+            [("DISABLE", "SIMPLE", true), ("SIMPLE", "MUTUAL", false), ("SIMPLE", "DISABLE", false)]
+        {
+            assert_eq!(rule(valid).is_weaker_than(&rule(rejected)), expected, "{valid} {rejected}");
         }
     }
 
