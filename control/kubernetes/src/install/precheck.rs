@@ -202,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster with an unsupported VirtualService and an EnvoyFilter in one namespace.
+    /// A cluster with an unsupported `VirtualService` and an `EnvoyFilter` in one namespace.
     fn precheck(has_istio: bool, namespace: &str, labels: &Value) -> Precheck {
         let mut found = Precheck { has_istio, ..Precheck::default() };
         let own = json!({"kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
