@@ -256,10 +256,15 @@ fn running(dir: &Path) -> Vec<u32> {
     ids.filter(|id| fs::read_link(format!("/proc/{id}/cwd")).is_ok_and(|path| path.starts_with(dir))).collect()
 }
 
-/// Waits until a process has exited that is no child of the test.
+/// Waits until a process has exited, without reaping it. Its sockets are closed then.
+///
+/// The main thread may exit long before the other threads, and the sockets stay open until the last one has exited.
 pub(crate) async fn exited(process: u32) {
-    eventually(&format!("process {process} exits"), || async { fs::read_link(format!("/proc/{process}/cwd")).err() })
-        .await;
+    let has_exited = || {
+        let Ok(status) = fs::read_to_string(format!("/proc/{process}/status")) else { return true };
+        status.contains("State:\tZ") && status.contains("Threads:\t1\n")
+    };
+    eventually(&format!("process {process} exits"), || async { has_exited().then_some(()) }).await;
 }
 
 /// SIGKILL.
