@@ -58,7 +58,7 @@ pub use issuer::{
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;
 pub use signer::{
-    CaError, CaKeys, CaSigner, ExternalCa, KeyStore, MemberCa, PlugInError, SignError, recovery_credential,
+    CaError, CaKeys, CaSigner, ExternalCa, ExternalKeks, Kek, KeyStore, MemberCa, PlugInError, SignError, recovery_credential,
 };
 pub use time::Time;
 pub use token::JoinToken;

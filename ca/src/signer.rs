@@ -11,6 +11,7 @@
 //! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
 mod jwt;
+mod kek;
 mod key;
 mod key_store;
 mod members;
@@ -26,6 +27,7 @@ use jsonwebtoken::jwk::Jwk;
 use parking_lot::Mutex;
 
 pub(crate) use jwt::JwtKey;
+pub use kek::{ExternalKeks, Kek};
 pub(crate) use key::SigningKey;
 pub use key_store::{CaKeys, KeyStore};
 pub use members::{MemberCa, recovery_credential};
@@ -66,7 +68,10 @@ pub enum CaError {
         mode: u32,
     },
     /// The encrypted file is corrupt, or was encrypted with another key-encryption key.
-    #[error("{0} cannot be decrypted: it is corrupt, or ca.kek is not the file that belongs to it")]
+    #[error(
+        "{0} cannot be decrypted: its key-encryption key is missing or wrong, or it is corrupt. Give that key by \
+         --kek-file, or put back the ca.kek of this data directory"
+    )]
     Sealed(PathBuf),
     /// The file's content is not of the expected kind.
     #[error("{path} is not {expected}")]

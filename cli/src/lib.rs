@@ -41,6 +41,7 @@ mod host;
 mod host_address;
 mod identity;
 mod install;
+mod kek_flag;
 mod kubectl;
 #[cfg(target_os = "linux")]
 mod limits;

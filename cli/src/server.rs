@@ -199,6 +199,7 @@ impl Args {
         let client_cert_auth = client_tls.requires_client_certificates();
         let mut client_tls = client_tls.resolve()?;
         let mut member = flags.resolve();
+        member.keks = flags.kek.read(&member.data_dir)?;
         if let Some(saved) = SavedAddresses::load(&member.data_dir)? {
             ports.default_to(saved, &mut flags.advertise_client_urls);
             if ports.has_https() {

@@ -97,10 +97,11 @@ pub(super) async fn start(host: &Host, ca_cert_hash: CaCertHash, stays_learner: 
 }
 
 /// Prints how to start a member without the unit.
-pub(super) fn print_command(data_dir: &Path) -> Result<(), Failure> {
+pub(super) fn print_command(member: &member::Config) -> Result<(), Failure> {
     // With this state, it never creates a new cluster, not even if its disk is not mounted.
-    let command = format!("meshstore server --data-dir {} --initial-cluster-state existing", data_dir.display());
-    Ok(writeln!(io::stderr(), "Start this member with: {command}")?)
+    let command = format!("meshstore server --data-dir {} --initial-cluster-state existing", member.data_dir.display());
+    let kek = if member.keks.is_empty() { "" } else { " --kek-file FILE" };
+    Ok(writeln!(io::stderr(), "Start this member with: {command}{kek}")?)
 }
 
 async fn run(program: &str, arguments: &[&str]) -> Result<(), Failure> {

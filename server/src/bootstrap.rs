@@ -21,7 +21,7 @@ use anyhow::{Context, ensure};
 use ca::{CaLogCommand, CaSigner, Issuer, JoinToken, Time};
 use client::{Client, Get};
 use control::{DefaultPolicy, Directory};
-use member::{Member, workload_ca_keys};
+use member::Member;
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
 
@@ -88,7 +88,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<BootstrapOutput> {
 }
 
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<BootstrapOutput> {
-    let key_store = workload_ca_keys(&settings.member.data_dir);
+    let key_store = settings.member.workload_ca_keys();
     let client = Client::in_process(member.control_plane_routes());
     let log = member.ca_proposer();
     let own = member.ca_log().ca_init()?.map(|ca_init| ca_init.trust_domain);

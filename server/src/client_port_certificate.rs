@@ -4,17 +4,11 @@
 //! - Issuing needs a quorum, and operators need this port most when there is none. So the certificate is saved in the
 //!   data directory, and a restarted member presents it until it gets a new one.
 
-use std::{
-    io,
-    net::TcpListener,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::TcpListener, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use ca::{Issuer, ServerIdentity};
-use member::{Member, workload_ca_keys};
+use member::Member;
 use net::{HttpServer, Security};
 use tasks::TaskGroup;
 use tls::{ClientAuth, Credentials, ExpectedPeer, Svid, TrustBundle};
@@ -25,8 +19,6 @@ use zeroize::Zeroizing;
 
 use super::{Settings, certificate_names::server_identity, dispatch::Services};
 
-/// The file with the chain and the key, in the data directory.
-const FILE: &str = "client-port.pem";
 /// The certificate is renewed after half of this time. The other half is how long the port outlasts a lost quorum.
 const TTL: Duration = Duration::from_hours(60 * 24);
 
@@ -48,11 +40,8 @@ impl MeshCertificate {
         let identity = server_identity(settings, issuer, TTL);
         let certificate = Self::default();
         let stop = tasks.stop_token().clone();
-        let renewing = certificate.clone().renew(
-            identity,
-            settings.member.data_dir.clone(),
-            member.supervisor().group(stop.clone()),
-        );
+        let renewing =
+            certificate.clone().renew(identity, settings.member.clone(), member.supervisor().group(stop.clone()));
         tasks.spawn_fallible("client-port-certificate", async move {
             stop.run_until_cancelled(renewing).await.unwrap_or(Ok(()))
         });
@@ -75,10 +64,9 @@ impl MeshCertificate {
     }
 
     /// Runs until it is dropped, or the CA fails permanently.
-    async fn renew(self, identity: ServerIdentity, data_dir: PathBuf, tasks: TaskGroup) -> anyhow::Result<()> {
-        let file = data_dir.join(FILE);
-        let keys = workload_ca_keys(&data_dir);
-        let saved = load(&file, &identity.issuer);
+    async fn renew(self, identity: ServerIdentity, member: member::Config, tasks: TaskGroup) -> anyhow::Result<()> {
+        let keys = member.workload_ca_keys();
+        let saved = load(&member, &identity.issuer);
         let is_saved = saved.is_some();
         let credentials = match saved {
             Some(saved) => saved,
@@ -90,28 +78,29 @@ impl MeshCertificate {
         if is_saved && let Some(svid) = identity.first_certificate(&keys).await?.svid() {
             credentials.replace_svid(&svid)?;
         }
-        tokio::join!(save_each(&file, &credentials), identity.renew(credentials.clone()));
+        tokio::join!(save_each(&member, &credentials), identity.renew(credentials.clone()));
         Ok(())
     }
 }
 
-fn load(file: &Path, issuer: &Issuer) -> Option<Credentials> {
-    let svid = Svid::from_files(file, file).ok()?;
+fn load(member: &member::Config, issuer: &Issuer) -> Option<Credentials> {
+    let pem = member.client_port_key()?;
+    let svid = Svid::from_pem(&pem, &pem).ok()?;
     let roots = TrustBundle::from_pem(issuer.trust_bundle().ok()?.roots.as_bytes());
     Credentials::new(roots.ok()?, Some(svid)).ok()
 }
 
 /// Saves the current certificate, and each later one. Runs until it is dropped.
-async fn save_each(file: &Path, credentials: &Credentials) {
+async fn save_each(member: &member::Config, credentials: &Credentials) {
     let mut rotations = credentials.rotations();
     let mut saved = None;
     loop {
         if let Some(svid) = credentials.svid().filter(|svid| svid.serial() != saved) {
             let chain: String = svid.chain().iter().map(|certificate| tls::certificate_pem(certificate)).collect();
             let pem = Zeroizing::new(chain + tls::private_key_pem(svid.private_key()).as_str());
-            match tls::write_private(file, pem.as_bytes()) {
+            match member.save_client_port_key(pem.as_bytes()) {
                 Ok(()) => saved = svid.serial(),
-                Err(error) => warn!(%error, file = %file.display(), "cannot save the client port's certificate"),
+                Err(error) => warn!(%error, "cannot save the client port's certificate"),
             }
         }
         rotations.changed().await;

@@ -7,19 +7,18 @@
 
 use std::{
     net::TcpListener,
-    path::PathBuf,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
+use ca::{CaSigner, Issuer, RegistrationPolicy, ServerIdentity};
 use client::Client;
 use control::{Cipher, CipherError, Control, Directory, LocalServer, ServerEntry};
 use dashboard::Dashboard;
 use federation::Federation;
 use login::Logins;
 use member::{
-    AuditLog, CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys,
+    AuditLog, CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, VersionReader,
 };
 use net::{HttpServer, Security};
 use observe::Observer;
@@ -78,16 +77,13 @@ pub(super) struct ControlPlanePort {
     supervisor: Supervisor,
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
     tasks: TaskGroup,
-    /// The keys of the CA on disk.
-    key_store: KeyStore,
-    /// The URLs of the member's client port.
-    client_urls: Vec<String>,
+    member: member::Config,
+    cluster_version: VersionReader,
     dashboard_access: dashboard::Access,
     /// The control plane's metrics.
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
-    data_dir: PathBuf,
     /// Set when the port opens, for its metrics.
     observed: Arc<OnceLock<Arc<Observer>>>,
     limits: ServerLimits,
@@ -104,7 +100,7 @@ impl ControlPlanePort {
         settings: &Settings,
         pods: Option<Arc<dyn ca::PodAttestor>>,
     ) -> anyhow::Result<Option<Self>> {
-        let key_store = workload_ca_keys(&settings.member.data_dir);
+        let key_store = settings.member.workload_ca_keys();
         if member.ca_log().ca_init()?.is_none() && !key_store.exists() {
             return Ok(None);
         }
@@ -140,16 +136,15 @@ impl ControlPlanePort {
             supervisor: member.supervisor().clone(),
             budgets: Budgets::start(settings.limits.callers, &tasks),
             tasks,
-            key_store,
+            member: settings.member.clone(),
+            cluster_version: member.version_reader(),
             identity,
-            client_urls: settings.member.advertise_client_urls.clone(),
             dashboard_access: dashboard::Access {
                 open_on_loopback: settings.open_dashboard,
                 open_alert_metrics: settings.open_alert_metrics,
             },
             metrics: control::Metrics::default(),
             authz_cache,
-            data_dir: settings.member.data_dir.clone(),
             observed: Arc::default(),
             limits: settings.limits.clone().within_quota(member.quota_bytes()),
             cluster_id: member.cluster_id().0.to_string(),
@@ -201,7 +196,8 @@ impl ControlPlanePort {
     ) -> anyhow::Result<()> {
         let audit_log = self.audit_log();
         let Self { identity, local_server, listener, client, cipher, store_routes, supervisor, tasks, .. } = self;
-        let Self { key_store, client_urls, metrics, authz_cache, observed, data_dir, limits, budgets, .. } = self;
+        let Self { member, cluster_version, metrics, authz_cache, observed, limits, budgets, .. } = self;
+        let key_store = member.workload_ca_keys();
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -248,14 +244,15 @@ impl ControlPlanePort {
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
             clients: clients.clone(),
-            telemetry_directory: data_dir.join(TELEMETRY),
-            traffic_directory: data_dir.join(TRAFFIC),
+            telemetry_directory: member.data_dir.join(TELEMETRY),
+            traffic_directory: member.data_dir.join(TRAFFIC),
             credentials: credentials.clone(),
             svid_ttl: limits.issuing.svid_ttl,
             ca_log: ca_log.clone(),
             jobs: jobs.clone(),
             callers: budgets.callers.clone(),
-            client_urls: client_urls.clone(),
+            client_urls: member.advertise_client_urls.clone(),
+            has_external_kek: !member.keks.is_empty(),
             supervisor: supervisor.clone(),
             limits: limits.observe,
             stop: stop.clone(),
@@ -294,6 +291,7 @@ impl ControlPlanePort {
         let api_server = kubernetes.as_ref().map(KubernetesCluster::api);
         if let Some(cluster) = kubernetes {
             cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.svid_ttl, &credentials, &tasks);
+            cluster.save_checkpoints(&client, &control, &identity.issuer, cluster_version, &tasks);
             let started = cluster.start(
                 client.clone(),
                 &control,
@@ -327,7 +325,7 @@ impl ControlPlanePort {
             observer: Arc::clone(&observer),
             rollouts: rollouts.clone(),
             logins: logins.clone(),
-            client_urls,
+            client_urls: member.advertise_client_urls.clone(),
         };
         // `control::authorize` decides which clients may call which method.
         let routes = with_control_plane(store_routes, &control, &identity.issuer, pods, &lagging_proxies)
@@ -357,7 +355,7 @@ impl ControlPlanePort {
             job::spawn(renewal, client.clone(), jobs.ca_renewal.clone(), &tasks);
         }
         if let Some(schedule) = self.backups {
-            let backups = Backups::new(schedule, client.clone(), Arc::clone(&identity.issuer), data_dir);
+            let backups = Backups::new(schedule, client.clone(), Arc::clone(&identity.issuer), member);
             job::spawn(backups, client.clone(), jobs.backups.clone(), &tasks);
         }
         logins::start(Arc::clone(&identity.issuer), &control, api_server.map(|(api, _)| api), &tasks);

@@ -11,7 +11,7 @@ use ca::{Issuer, PodAttestor};
 use client::Client;
 use control::Control;
 use kubernetes::{ApiClient, ApiHealth, Context, TokenReviewer};
-use member::{Member, ReadinessCheck};
+use member::{Member, ReadinessCheck, VersionReader};
 use observe::Observer;
 use tasks::TaskGroup;
 use tls::Credentials;
@@ -106,6 +106,24 @@ impl KubernetesCluster {
         }
     }
 
+    /// Keeps the checkpoint in the CA's Secret current, if this server is a pod.
+    pub(super) fn save_checkpoints(
+        &self,
+        store: &Client,
+        control: &Control,
+        issuer: &Issuer,
+        version: VersionReader,
+        tasks: &TaskGroup,
+    ) {
+        let Some(own) = self.own.clone() else { return };
+        let store = store.clone();
+        let ca_log = issuer.ca_log().clone();
+        let configuration = control.connected.configuration();
+        tasks.spawn_restarting("checkpoints", move || {
+            own.clone().save_checkpoints(store.clone(), ca_log.clone(), configuration.clone(), version.clone())
+        });
+    }
+
     /// Starts the controllers. Returns once the store has a complete configuration, which takes time only after a
     /// rebuild.
     pub(super) async fn start(
@@ -117,17 +135,9 @@ impl KubernetesCluster {
         credentials: Credentials,
         tasks: &TaskGroup,
     ) {
-        let Self { api, api_health, webhooks, settings, own, control_plane } = self;
+        let Self { api, api_health, webhooks, settings, control_plane, .. } = self;
         let config_store = control.config_store();
         let configuration = control.connected.configuration();
-        if let Some(own) = own {
-            let store = store.clone();
-            let ca_log = issuer.ca_log().clone();
-            let configuration = configuration.clone();
-            tasks.spawn_restarting("checkpoints", move || {
-                own.clone().save_checkpoints(store.clone(), ca_log.clone(), configuration.clone())
-            });
-        }
         let context = Context {
             api,
             api_health,

@@ -45,7 +45,7 @@ use std::{
 use anyhow::{anyhow, bail};
 use dashboard_site::DashboardSite;
 use dispatch::Services;
-use member::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys, workload_ca_keys};
+use member::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort};
 use net::{CallerLimits, Http2Config, HttpServer, RequestLimits, Security};
 use tasks::systemd::{self, NotifyState};
 use tls::{Policy, web::ServerFiles};
@@ -212,7 +212,7 @@ pub enum ListenerKind {
 pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     // Opening a port may write a certificate into the data directory. A directory of another format must fail first.
     member::last_boot(&settings.member.data_dir)?;
-    let has_mesh = workload_ca_keys(&settings.member.data_dir).exists();
+    let has_mesh = settings.member.workload_ca_keys().exists();
     if !has_mesh {
         reject_mesh_flags(&settings)?;
     }
@@ -283,6 +283,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
 fn reject_mesh_flags(settings: &Settings) -> anyhow::Result<()> {
     let flags = [
         ("--kubernetes", settings.kubernetes.is_some()),
+        ("--kek-file", !settings.member.keks.is_empty()),
         ("--backup-url", settings.backups.is_some()),
         ("--ca-command", settings.upstream_ca.is_some()),
         ("--listen-dashboard-addr", settings.listen_dashboard.is_some()),
@@ -298,7 +299,7 @@ fn reject_mesh_flags(settings: &Settings) -> anyhow::Result<()> {
 /// Opens the peer ports, if the member has a certificate for them.
 fn open_peer_ports(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
     let data_dir = &settings.member.data_dir;
-    if settings.member.peer_files.is_some() || member_ca_keys(data_dir).exists() {
+    if settings.member.peer_files.is_some() || settings.member.member_ca_keys().exists() {
         return settings.listen_peers.iter().map(|address| bind(*address, "--listen-peer-urls")).collect();
     }
     if settings.requires_peer_port {

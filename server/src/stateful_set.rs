@@ -12,6 +12,7 @@
 //!   no timeout, and no network partition, starts a new cluster.
 //! - Each new cluster takes the next epoch in the Secret. A volume of an earlier epoch is set aside, and its pod joins.
 //! - A lost Secret never makes a second mesh, because the published trust bundle records that one exists.
+//! - A missing or wrong key-encryption key stops the pod before it changes its volume or the Secret.
 //! - A pod whose volume has a member starts also without the API server. If its volume is stale, it stops once it has
 //!   read the Secret.
 
@@ -73,6 +74,7 @@ pub async fn become_member(
     mtls: Option<MtlsMode>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
+    member.check_keys()?;
     let api = ApiClient::try_default().await.context("--kubernetes-token-file: this is no pod")?;
     let server = StatefulSetPod::new(api, member, pod);
     let started = Instant::now();
@@ -94,6 +96,7 @@ pub async fn become_member(
             break;
         }
     }
+    server.volume.protect_leftovers()?;
     if server.volume.take_force_request()? {
         // Raft forces a new cluster only once, until a start without the flag. That is the start which follows.
         member::Member::start(member::Config { force_new_cluster: true, ..member.clone() }).await?.shutdown().await?;
@@ -112,14 +115,21 @@ pub(crate) struct StatefulSetPod {
 impl StatefulSetPod {
     pub(crate) fn new(api: ApiClient, member: &member::Config, pod: &LocalPod) -> Self {
         let secret = CaSecret::new(api, pod.namespace.clone());
-        Self { member: member.clone(), pod: pod.clone(), secret, volume: Volume::new(member.data_dir.clone()) }
+        Self { member: member.clone(), pod: pod.clone(), secret, volume: Volume::new(member.clone()) }
     }
 
     async fn try_to_become_member(&self, mtls: Option<MtlsMode>, stop: &CancellationToken) -> anyhow::Result<()> {
         let is_first = self.member.name == server_name(0);
         let mut record = self.secret.record().await?;
-        match self.volume.content()? {
-            Content::Member if !self.is_stale(&record)? => return self.report(&mut record, false).await,
+        let content = self.volume.content()?;
+        if content == Content::Member && !self.is_stale(&record)? {
+            return self.report(&mut record, false).await;
+        }
+        if record.exists() {
+            // A pod with another key would later save a checkpoint that the other pods cannot read.
+            Checkpoint::check_kek(&self.secret.data().await?, &self.member.keks)?;
+        }
+        match content {
             Content::Restored if is_first => return self.bootstrap(record, mtls).await,
             Content::Member => self.volume.set_aside()?,
             Content::Restored | Content::Empty => {}
@@ -157,8 +167,7 @@ impl StatefulSetPod {
         // Otherwise it is unknown which of the two clusters has responded.
         ensure!(now.epoch == record.epoch, "another server has started a new cluster meanwhile");
         self.report(&mut now, false).await?;
-        let member::Config { data_dir, name, advertise_peer_urls, .. } = &self.member;
-        let joined = member::create_joined_member(data_dir, name, advertise_peer_urls, &response)?;
+        let joined = member::create_joined_member(&self.member, &response)?;
         info!(member = %joined.member, "joined the other servers");
         Ok(())
     }

@@ -1,13 +1,12 @@
 //! The CA's keys on disk.
 //!
-//! Owns: a directory with the root key and the issuing key, both encrypted with AES-256-GCM, and their certificates;
-//! and the file of the key-encryption key, which should be on another disk or in the machine's secret store.
+//! Owns: a directory with the certificates, and with the issuing key and the members' shared secret, both encrypted.
+//! Without an external key-encryption key, it also owns a local one in a file beside that directory.
 //!
 //! - The directory is created atomically: written under another name, synced, and renamed.
-//! - Files are never overwritten. When another CA becomes active, its keys get a directory of their own, and those of
-//!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are rejected.
-//! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline,
-//!   or deleted.
+//! - No key is overwritten by another. When another CA becomes active, its keys get a directory of their own, and those
+//!   of earlier ones are deleted. Files have mode 0600, directories 0700; other modes are rejected.
+//! - The root key signs only the issuing certificate, which is valid as long as the root. So the root key is not kept.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -17,13 +16,17 @@ use std::{
     time::Duration,
 };
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use bytes::Bytes;
 use types::TrustDomain;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 use zeroize::Zeroizing;
 
-use super::{CaError, SigningKey, random, random_serial, shared_secret::SharedSecret};
+use super::{
+    CaError, SigningKey,
+    kek::{ExternalKeks, Kek},
+    random, random_serial,
+    shared_secret::SharedSecret,
+};
 use crate::{
     ca_log::{CaInit, TrustedCa},
     profile::{self, CaCertificate, CaTier, IssuerFields, KeyId},
@@ -37,6 +40,7 @@ pub(super) const LIFETIME: Duration = DAY.saturating_mul(3650);
 /// How far `notBefore` is backdated, to tolerate clock skew.
 pub(super) const BACKDATE: Duration = Duration::from_mins(3);
 
+/// Release 0.4.0 has kept the root key in this file.
 const ROOT_KEY: &str = "root.key.sealed";
 const ISSUING_KEY: &str = "issuing.key.sealed";
 /// The secret that all members share.
@@ -50,15 +54,11 @@ const PARENTS: &str = "parents.pem";
 /// The roots of all trusted CAs, from the first rotation on. A server presents a certificate of the oldest one.
 const TRUSTED_ROOTS: &str = "trusted-roots.pem";
 
-/// The magic number of every encrypted file; the digit is the version.
-const MAGIC: &[u8] = b"meshstore-sealed-1\n";
-const NONCE_BYTES: usize = 12;
-const KEK_BYTES: usize = 32;
 /// Longest file that is read, bytes.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// The issuing key, the CA's certificates and the shared secret, as a new member receives them. The root key is not
-/// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
+/// The issuing key, the CA's certificates and the shared secret, as a new member receives them. Send
+/// it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
 /// and never printed.
 #[derive(Clone, derive_more::Debug)]
 #[debug("CaKeys([redacted])")]
@@ -74,18 +74,63 @@ pub struct CaKeys {
 }
 
 /// A directory with the encrypted keys of a CA.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct KeyStore {
     dir: PathBuf,
-    kek: PathBuf,
+    local_kek: PathBuf,
+    external: ExternalKeks,
 }
 
-type Kek = Zeroizing<[u8; KEK_BYTES]>;
-
 impl KeyStore {
-    /// `dir`: the directory of the encrypted keys. `kek`: the file of the key-encryption key, 32 random bytes.
-    pub fn new(dir: PathBuf, kek: PathBuf) -> Self {
-        Self { dir, kek }
+    /// `dir`: the directory of the encrypted keys. `local_kek`: the file of the local key-encryption key.
+    pub fn new(dir: PathBuf, local_kek: PathBuf) -> Self {
+        Self { dir, local_kek, external: ExternalKeks::default() }
+    }
+
+    /// If there are `external` keys, the store encrypts with the first of them, and never creates a local key.
+    #[must_use]
+    pub fn with_external(self, external: ExternalKeks) -> Self {
+        Self { external, ..self }
+    }
+
+    /// Checks that the keys can be decrypted, if there are any. It changes nothing.
+    ///
+    /// # Errors
+    /// [`CaError::Sealed`] if the key-encryption key is missing or wrong; otherwise the disk's error.
+    pub fn check(&self) -> Result<(), CaError> {
+        if self.exists() { self.issuing_key().and(self.shared_secret()).map(drop) } else { Ok(()) }
+    }
+
+    /// Encrypts all keys with the first external key. Each file is replaced atomically, so the same key-encryption keys
+    /// open the directory after a crash. Idempotent. The caller must be the only user of the directory.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn reseal(&self) -> Result<(), CaError> {
+        let Some(kek) = self.external.0.first().filter(|_| self.exists()) else { return Ok(()) };
+        let current = self.current()?;
+        for (directory, name) in [(&self.dir, SHARED_SECRET), (&current, ISSUING_KEY)] {
+            let path = directory.join(name);
+            if kek.unseal(name, &read_private(&path)?).is_none() {
+                tls::write_private(&path, &kek.seal(name, &self.unseal(directory, name)?)?).map_err(io_error(&path))?;
+            }
+            sync_dir(directory)?;
+        }
+        // An interrupted `store_active` leaves a directory that it would use again. The CA log has that key, too.
+        self.remove_entries(|name, path| name == ROOT_KEY || (path.is_dir() && path != current))
+    }
+
+    /// Deletes the files and directories that `is_obsolete` selects by their name and path.
+    fn remove_entries(&self, is_obsolete: impl Fn(&str, &Path) -> bool) -> Result<(), CaError> {
+        for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
+            let entry = entry.map_err(io_error(&self.dir))?;
+            let path = entry.path();
+            if is_obsolete(&entry.file_name().to_string_lossy(), &path) {
+                let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+                removed.map_err(io_error(&path))?;
+            }
+        }
+        sync_dir(&self.dir)
     }
 
     /// Whether the directory exists.
@@ -122,7 +167,9 @@ impl KeyStore {
     /// # Errors
     /// The disk's error. The keys of the earlier CA are still there then.
     pub(crate) fn store_active(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
-        let kek = self.read_kek()?;
+        // A new local key would not open the shared secret.
+        self.shared_secret()?;
+        let kek = self.sealing_kek()?;
         let directory = self.dir.join(const_hex::encode(active.issuer_key_id));
         if self.current()? != directory {
             if directory.symlink_metadata().is_err() {
@@ -134,24 +181,14 @@ impl KeyStore {
                             active.parents().iter().map(|parent| tls::certificate_pem(parent)).collect();
                         write_new(&staging.join(PARENTS), parents.as_bytes())?;
                     }
-                    write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
+                    write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, pkcs8)?)
                 })?;
             }
             let path = self.dir.join(ACTIVE);
             tls::write_private(&path, const_hex::encode(active.issuer_key_id).as_bytes()).map_err(io_error(&path))?;
             sync_dir(&self.dir)?;
         }
-        for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
-            let path = entry.map_err(io_error(&self.dir))?.path();
-            let removed = match path.file_name().and_then(|name| name.to_str()) {
-                Some(ACTIVE | SHARED_SECRET | TRUSTED_ROOTS) => continue,
-                _ if path == directory => continue,
-                _ if path.is_dir() => fs::remove_dir_all(&path),
-                _ => fs::remove_file(&path),
-            };
-            removed.map_err(io_error(&path))?;
-        }
-        sync_dir(&self.dir)
+        self.remove_entries(|name, path| ![ACTIVE, SHARED_SECRET, TRUSTED_ROOTS].contains(&name) && path != directory)
     }
 
     pub(super) fn store_trusted_roots(&self, trusted: &[TrustedCa]) -> Result<(), CaError> {
@@ -187,7 +224,7 @@ impl KeyStore {
     pub(super) fn shared_secret(&self) -> Result<SharedSecret, CaError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(SHARED_SECRET);
-        let bytes = unseal(&self.read_kek()?, SHARED_SECRET, &path)?;
+        let bytes = self.unseal(&self.dir, SHARED_SECRET)?;
         SharedSecret::of(&bytes).ok_or(CaError::Content { path, expected: "the members' shared secret" })
     }
 
@@ -210,7 +247,7 @@ impl KeyStore {
     }
 
     fn issuing_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, CaError> {
-        unseal(&self.read_kek()?, ISSUING_KEY, &self.current()?.join(ISSUING_KEY))
+        self.unseal(&self.current()?, ISSUING_KEY)
     }
 
     /// The keys and certificates that a new member needs.
@@ -232,12 +269,12 @@ impl KeyStore {
             return Err(malformed());
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
-        let kek = self.ensure_kek()?;
+        let kek = self.sealing_kek()?;
         create_dir_atomically(&self.dir, |staging| {
             write_new(&staging.join(ROOT_CERTIFICATE), &given.root)?;
             write_new(&staging.join(ISSUING_CERTIFICATE), &given.issuing)?;
-            write_new(&staging.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
-            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &given.issuing_key)?)
+            write_new(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, shared.as_bytes())?)?;
+            write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &given.issuing_key)?)
         })
     }
 
@@ -262,37 +299,45 @@ impl KeyStore {
     }
 
     fn generate(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
-        let kek = self.ensure_kek()?;
+        let kek = self.sealing_kek()?;
         let root_key = SigningKey::generate()?;
         let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
         create_dir_atomically(&self.dir, |staging| {
             write_new(&staging.join(ROOT_CERTIFICATE), &certificate(CaTier::Root)?)?;
             write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(CaTier::Issuing)?)?;
-            write_new(&staging.join(ROOT_KEY), &seal(&kek, ROOT_KEY, &root_key.pkcs8)?)?;
-            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &issuing_key.pkcs8)?)?;
+            write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &issuing_key.pkcs8)?)?;
             let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
-            write_new(&staging.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &shared[..])?)
+            write_new(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, &shared[..])?)
         })
     }
 
-    /// Generates the key-encryption key, unless the administrator has provided one.
-    fn ensure_kek(&self) -> Result<Kek, CaError> {
-        if self.kek.symlink_metadata().is_err() {
-            let kek: Kek = Zeroizing::new(random()?);
-            // A crash must not leave an empty file, which every later start would reject.
-            tls::write_private(&self.kek, &kek[..]).map_err(io_error(&self.kek))?;
-            sync_parent(&self.kek)?;
+    /// The key that encrypts. Without an external one, that is the local one, which is generated if it is missing.
+    fn sealing_kek(&self) -> Result<Kek, CaError> {
+        if let Some(kek) = self.external.0.first() {
+            return Ok(kek.clone());
         }
-        self.read_kek()
+        if self.local_kek.symlink_metadata().is_err() {
+            // A crash must not leave an empty file, which every later start would reject.
+            tls::write_private(&self.local_kek, &Kek::generate()?[..]).map_err(io_error(&self.local_kek))?;
+            sync_parent(&self.local_kek)?;
+        }
+        self.read_local_kek()
     }
 
-    fn read_kek(&self) -> Result<Kek, CaError> {
-        let bytes = read_private(&self.kek)?;
-        match <[u8; KEK_BYTES]>::try_from(&bytes[..]) {
-            Ok(kek) => Ok(Zeroizing::new(kek)),
-            Err(_) => Err(CaError::Content { path: self.kek.clone(), expected: "a key of 32 bytes" }),
+    fn read_local_kek(&self) -> Result<Kek, CaError> {
+        Kek::parse(&read_private(&self.local_kek)?, &self.local_kek)
+    }
+
+    /// Decrypts a file with any of the keys.
+    fn unseal(&self, directory: &Path, name: &str) -> Result<Zeroizing<Vec<u8>>, CaError> {
+        let path = directory.join(name);
+        let sealed = read_private(&path)?;
+        if let Some(plain) = self.external.0.iter().find_map(|kek| kek.unseal(name, &sealed)) {
+            return Ok(plain);
         }
+        let local = self.local_kek.symlink_metadata().is_ok().then(|| self.read_local_kek()).transpose()?;
+        local.and_then(|kek| kek.unseal(name, &sealed)).ok_or(CaError::Sealed(path))
     }
 }
 
@@ -359,36 +404,6 @@ pub(super) fn ca_certificate(
         root_key: &root.id,
     });
     root.sign_x509(&tbs).ok_or(CaError::Crypto("sign a CA certificate"))
-}
-
-/// Encrypts a key. `name` is the associated data (AAD), so that encrypted files cannot be swapped.
-fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
-    let nonce: [u8; NONCE_BYTES] = random()?;
-    let mut sealed = Zeroizing::new(plain.to_vec());
-    cipher(kek)
-        .and_then(|cipher| {
-            let nonce = Nonce::assume_unique_for_key(nonce);
-            cipher.seal_in_place_append_tag(nonce, Aad::from(name), &mut *sealed).ok()
-        })
-        .ok_or(CaError::Crypto("seal a key"))?;
-    Ok([MAGIC, &nonce, &sealed].concat())
-}
-
-fn unseal(kek: &Kek, name: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, CaError> {
-    let file = read_private(path)?;
-    let open = || {
-        let (nonce, sealed) = file.strip_prefix(MAGIC)?.split_first_chunk::<NONCE_BYTES>()?;
-        let mut plain = Zeroizing::new(sealed.to_vec());
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let length = cipher(kek)?.open_in_place(nonce, Aad::from(name), &mut plain).ok()?.len();
-        plain.truncate(length);
-        Some(plain)
-    };
-    open().ok_or_else(|| CaError::Sealed(path.to_owned()))
-}
-
-fn cipher(kek: &Kek) -> Option<LessSafeKey> {
-    UnboundKey::new(&AES_256_GCM, &kek[..]).ok().map(LessSafeKey::new)
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CaError {

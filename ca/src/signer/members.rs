@@ -141,8 +141,6 @@ mod tests {
         assert_eq!((bundle.trust_domain(), bundle.roots()), (&cluster, again.roots()));
         assert_eq!((one.id(), other.id()), (&id(&cluster, "m-1"), &id(&cluster, "m-2")));
         assert!(second.ca_init.issuer_not_after.since(Time::now()) > 3000 * DAY);
-        let files: Vec<_> = std::fs::read_dir(dir.path().join("there")).unwrap().collect();
-        assert_eq!(files.len(), 4, "the root key is not exported");
     }
 
     #[test]

@@ -44,7 +44,7 @@ fn files_are_accessible_only_to_the_owner() {
     assert_eq!(modes(&dir), 0o700);
     assert_eq!(modes(&setup.dir.path().join("kek")), 0o600);
     let files: Vec<_> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(files.len(), 5);
+    assert_eq!(files.len(), 4);
     for file in files {
         assert_eq!(modes(&file), 0o600, "{}", file.display());
     }
@@ -76,8 +76,8 @@ fn symlinks_corruption_and_the_wrong_key_are_rejected() {
             fs::write(path, bytes).unwrap();
         }),
         ("a truncated file", |dir| fs::write(dir.join("ca/issuing.key.sealed"), "meshstore-sealed-1\n").unwrap()),
-        ("the root's key in its place", |dir| {
-            fs::copy(dir.join("ca/root.key.sealed"), dir.join("ca/issuing.key.sealed")).map(|_| ()).unwrap();
+        ("another secret in its place", |dir| {
+            fs::copy(dir.join("ca/shared.key.sealed"), dir.join("ca/issuing.key.sealed")).map(|_| ()).unwrap();
         }),
         ("another key-encryption key", |dir| fs::write(dir.join("kek"), [1; 32]).unwrap()),
         ("a short key-encryption key", |dir| fs::write(dir.join("kek"), [1; 31]).unwrap()),

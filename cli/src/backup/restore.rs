@@ -22,6 +22,7 @@ use crate::{
     document::Output,
     etcd::snapshot::snapshot_failure,
     failure::{Failure, unreadable},
+    kek_flag::KekFlag,
 };
 
 /// Creates the first member of a new cluster from a backup, and prints the commands with which the others join
@@ -61,6 +62,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    kek: KekFlag,
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     passphrase: PassphraseFlag,
@@ -76,7 +79,8 @@ impl RestoreArgs {
         let host = self.advertise.clone().or_else(|| crate::host_address::find().map(Host::Ip));
         let host = host.ok_or_else(|| Failure::bad_args("cannot find this host's address").hint("give --advertise"))?;
         let member = member::Config { data_dir: self.data_dir.clone(), ..member::Config::default() };
-        let member = first_member_config(member, self.name.clone(), &host, self.start)?;
+        let mut member = first_member_config(member, self.name.clone(), &host, self.start)?;
+        member.keks = self.kek.read(&member.data_dir)?;
         let first = FirstMember {
             host,
             start: self.start,

@@ -130,6 +130,7 @@ impl Args {
                 new_members = next_members(&member.name);
             }
         }
+        member.keks = self.member.kek.read(&member.data_dir)?;
         match mesh_endpoint(&member) {
             Some(_) if new_members.is_empty() => new_members.push("member-2".to_owned()),
             None if !new_members.is_empty() => {
@@ -202,7 +203,7 @@ impl FirstMember {
         if self.start {
             server_unit::start(&self.host, done.ca_cert_hash, false).await?;
         } else {
-            server_unit::print_command(&settings.member.data_dir)?;
+            server_unit::print_command(&settings.member)?;
         }
         if done.is_rotating {
             writeln!(

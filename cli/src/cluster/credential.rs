@@ -6,7 +6,7 @@ use std::{
     fs,
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use crate::{
     document::Output,
     duration,
     failure::{Failure, unwritable},
+    kek_flag::KekFlag,
     mesh::{AdminFlags, apply_one, print_warnings},
 };
 
@@ -92,6 +93,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
+    kek: KekFlag,
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     admin: AdminFlags,
@@ -112,8 +115,19 @@ impl Credential {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, role, namespaces, hostnames, jwks_hosts, credentials_dir, file, data_dir, output, mut admin } =
-            self;
+        let Self {
+            name,
+            role,
+            namespaces,
+            hostnames,
+            jwks_hosts,
+            credentials_dir,
+            file,
+            data_dir,
+            kek,
+            output,
+            mut admin,
+        } = self;
         if role != UserRole::Editor && !namespaces.is_empty() {
             let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
             return Err(failure.hint("add --role editor"));
@@ -129,7 +143,7 @@ impl CreateArgs {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(unusable_key)?;
         admin.ignores_current_context = data_dir.is_some();
         let client = match data_dir {
-            Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
+            Some(data_dir) => admin.client_with(&recovery(data_dir, &kek)?)?,
             None => admin.client().await?,
         };
         let export = match file {
@@ -204,8 +218,9 @@ pub(crate) async fn granted_namespaces(client: &Client, editor: &str) -> Result<
 }
 
 /// Short-lived credentials, issued with a member's CA keys.
-fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
-    let issued = ca::recovery_credential(&member::workload_ca_keys(data_dir), Time::now());
+fn recovery(data_dir: PathBuf, kek: &KekFlag) -> Result<Credentials, Failure> {
+    let member = member::Config { keks: kek.read(&data_dir)?, data_dir, ..member::Config::default() };
+    let issued = ca::recovery_credential(&member.workload_ca_keys(), Time::now());
     let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }

@@ -12,6 +12,7 @@ use crate::{
     addresses::{Host, SavedAddresses},
     document::Output,
     failure::Failure,
+    kek_flag::KekFlag,
     logging::Logging,
     password::Secret,
     server_unit,
@@ -51,6 +52,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = "ETCD_INITIAL_ADVERTISE_PEER_URLS")]
     initial_advertise_peer_urls: Option<Vec<String>>,
     #[command(flatten)]
+    kek: KekFlag,
+    #[command(flatten)]
     output: Output,
     #[command(flatten)]
     logging: Logging,
@@ -83,18 +86,24 @@ impl JoinArgs {
             Some(urls) => urls,
             None => vec![host.peer_url()],
         };
+        let member = member::Config {
+            name: self.name.clone(),
+            data_dir: self.data_dir.clone(),
+            keks: self.kek.read(&self.data_dir)?,
+            advertise_peer_urls: peer_urls.clone(),
+            ..member::Config::default()
+        };
         let client = self.client()?;
         let nonce = member::join_nonce(&self.data_dir).map_err(anyhow::Error::from)?;
         let request = JoinRequest {
             token: self.token.0.clone(),
             nonce: nonce.to_vec().into(),
             name: self.name.clone(),
-            peer_urls: peer_urls.clone(),
+            peer_urls,
         };
         let response = client.join_cluster(request).await.map_err(join_failed)?;
         SavedAddresses::of(&host).save(&self.data_dir)?;
-        let joined = member::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
-        let joined = joined.map_err(anyhow::Error::from)?;
+        let joined = member::create_joined_member(&member, &response).map_err(anyhow::Error::from)?;
         let name = &self.name;
         let role = if response.learner {
             "stays a learner until 'meshstore cluster promote'"
@@ -107,7 +116,7 @@ impl JoinArgs {
         if self.start {
             server_unit::start(&host, self.ca_cert_hash, response.learner).await
         } else {
-            server_unit::print_command(&self.data_dir)
+            server_unit::print_command(&member)
         }
     }
 

@@ -40,6 +40,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
             let total = client.member_addresses().await.map_or(status.members.len(), |all| all.len());
             results.extend(members(&status.members, total));
             results.push(versions(&status));
+            results.push(keys(&status.members));
             results.extend(hosts);
         }
         Err(error) => results.push(CheckResult::failed("cluster", failed(error))),
@@ -96,6 +97,24 @@ fn members(members: &[ObservedMember], total: usize) -> Vec<CheckResult> {
         findings.push(CheckResult::warning("members", message, "add members: meshstore cluster add NAME"));
     }
     CheckResult::ok("members", format!("the cluster is set up with {voters} voters")).unless(findings)
+}
+
+/// Whether a copy of a data directory gives the CA's keys. That is the default, so it is a warning only if some members
+/// have an external key-encryption key.
+fn keys(members: &[ObservedMember]) -> CheckResult {
+    let responding = members.iter().filter(|member| !member.version.is_empty());
+    let (external, local): (Vec<_>, Vec<_>) = responding.partition(|member| member.has_external_kek);
+    if local.is_empty() {
+        return CheckResult::ok("keys", "the CA's keys are encrypted with a key from outside the data directories");
+    }
+    if external.is_empty() {
+        let message = "without --kek-file, a copy of a server's data directory gives the CA's keys: protect its disks \
+                       and their snapshots, or see docs/tasks/key-encryption.md";
+        return CheckResult::ok("keys", message);
+    }
+    let names: Vec<_> = local.iter().map(|member| member.name.clone()).collect();
+    let message = format!("a copy of the data directory of {} gives the CA's keys", first_few(&names));
+    CheckResult::warning("keys", message, "restart each of these members with --kek-file, as the others have it")
 }
 
 fn versions(status: &ProxiesResponse) -> CheckResult {
@@ -179,6 +198,16 @@ mod tests {
         let result =
             versions(&ProxiesResponse { members: vec![member("a", "a:1"), upgraded], ..ProxiesResponse::default() });
         assert!(result.severity == Severity::Warning && result.message.contains("99.0.0 (member b)"), "{result:?}");
+    }
+
+    #[test]
+    fn a_member_that_lacks_the_external_key_of_the_others_is_named() {
+        let local = member("a", "a:1");
+        let external = ObservedMember { has_external_kek: true, ..member("b", "b:1") };
+        let result = keys(&[local.clone(), external.clone()]);
+        assert!(result.severity == Severity::Warning && result.message.contains("directory of a gives"), "{result:?}");
+        assert!(keys(&[local]).message.starts_with("without --kek-file"));
+        assert_eq!(keys(&[external, ObservedMember::default()]).severity, Severity::Ok);
     }
 
     #[test]

@@ -18,7 +18,7 @@ impl Args {
             credentials: self.admin.directory().ok(),
             candidates: vec![CREDENTIALS.into(), server_unit::DATA_DIR.into()],
             known: contexts.chain(self.token_file.clone()).chain(self.host.known_paths()).collect(),
-            has_ca_keys: |directory| member::workload_ca_keys(directory).exists(),
+            has_ca_keys: member::has_mesh_keys,
         };
         locations.hidden_paths().map_err(|error| match error {
             HiddenPathError::Missing(_) => Failure::bad_args(format!("--hide: {error}")),

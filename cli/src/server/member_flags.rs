@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use super::{auto_compaction::Mode, renamed_variable};
-use crate::{duration, failure::Failure};
+use crate::{duration, failure::Failure, kek_flag::KekFlag};
 
 /// Flags of a member.
 #[derive(Debug, Default, clap::Args)]
@@ -18,6 +18,8 @@ pub(crate) struct MemberFlags {
     /// WAL directory, for example on another disk; only for a new member [default: in the data directory]
     #[arg(long, value_name = "DIR", env = "ETCD_WAL_DIR")]
     wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) kek: KekFlag,
     /// URLs where clients reach this member [default: --listen-client-urls]
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = "ETCD_ADVERTISE_CLIENT_URLS")]
     pub(super) advertise_client_urls: Option<Vec<String>>,
@@ -94,7 +96,8 @@ impl MemberFlags {
         Ok(())
     }
 
-    /// The member's configuration, except the advertised client URLs, which depend on the ports.
+    /// The member's configuration, except the key-encryption keys, and the advertised client URLs, which depend on the
+    /// ports.
     pub(crate) fn resolve(&self) -> member::Config {
         let default = member::Config::default();
         let store = store::Limits {

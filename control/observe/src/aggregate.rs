@@ -55,6 +55,7 @@ impl Observer {
             address,
             problem: problem.to_owned(),
             urls: self.client_urls.clone(),
+            has_external_kek: self.has_external_kek,
             starting,
             failed_tasks: self.supervisor.down().into_iter().map(str::to_owned).collect(),
             refused_callers: self.callers.refused(),

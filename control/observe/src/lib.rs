@@ -193,6 +193,8 @@ pub struct Config {
     pub callers: net::CallerBudgets,
     /// The URLs of this member's client port.
     pub client_urls: Vec<String>,
+    /// Whether this member's key-encryption key comes from outside its data directory.
+    pub has_external_kek: bool,
     /// Knows which tasks of this member have failed.
     pub supervisor: Supervisor,
     /// The limits.
@@ -225,6 +227,7 @@ pub struct Observer {
     callers: net::CallerBudgets,
     svid_ttl: Duration,
     client_urls: Vec<String>,
+    has_external_kek: bool,
     limits: Limits,
     stop: CancellationToken,
     reports: Mutex<ProxyReports>,
@@ -249,7 +252,7 @@ impl Observer {
     /// Opens the history of traffic on disk. No task runs until [`Self::start`].
     pub fn new(config: Config) -> Self {
         let Config { local_server, connected, directory, description, settings, streams, credentials, .. } = config;
-        let Config { client_urls, peers, limits, stop, .. } = config;
+        let Config { client_urls, has_external_kek, peers, limits, stop, .. } = config;
         let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
         let capacity = Capacity {
             edges: limits.edges_max,
@@ -285,6 +288,7 @@ impl Observer {
             settings,
             streams,
             client_urls,
+            has_external_kek,
             limits,
             stop,
             reports: Mutex::new(ProxyReports::new(limits.proxies_max, limits.account_proxies_max)),

@@ -38,6 +38,13 @@ ca:
   # The lifetime that the servers request from the issuer. A change applies at the next renewal.
   duration: 8760h
 
+# The key that encrypts the CA's keys on the servers' volumes and in the Secret meshstore-ca. See docs/tasks/key-encryption.md.
+kek:
+  # A volume that has the key, as a pod specifies it: {csi: {driver: secrets-store.csi.k8s.io, ...}}. Empty for a key on each server's volume.
+  volume: {}
+  # The files in that volume. The first one encrypts, and each one decrypts.
+  files: [kek]
+
 # Encrypted backups in object storage.
 backup:
   # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Empty for no backups.

@@ -4987,6 +4987,9 @@ pub struct ObservedMember {
     /// Why its watches of Kubernetes are stale; empty if they are not.
     #[prost(string, tag = "16")]
     pub kubernetes_error: ::prost::alloc::string::String,
+    /// It has --kek-file, so its data directory alone gives no key.
+    #[prost(bool, tag = "17")]
+    pub has_external_kek: bool,
 }
 /// The state of work that one member repeats for the whole cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,7 +13,7 @@ use std::{
 use anyhow::Context;
 use ca::Issuer;
 use client::{Client, Get, Put, membership::IssuingCa};
-use member::{wire_ca, workload_ca_keys};
+use member::wire_ca;
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{info, warn};
 
@@ -50,7 +50,7 @@ pub(crate) struct Backups {
     schedule: Schedule,
     store: Client,
     issuer: Arc<Issuer>,
-    data_dir: PathBuf,
+    member: member::Config,
     /// Has changed if the last backup lacks a revocation or a CA.
     trust_bundle: watch::Receiver<()>,
     /// When this member has taken its last backup, and that backup's name.
@@ -84,9 +84,9 @@ impl Job for Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(schedule: Schedule, store: Client, issuer: Arc<Issuer>, data_dir: PathBuf) -> Self {
+    pub(crate) fn new(schedule: Schedule, store: Client, issuer: Arc<Issuer>, member: member::Config) -> Self {
         let trust_bundle = issuer.ca_log().trust_bundle_changes();
-        Self { schedule, store, issuer, data_dir, trust_bundle, last: None, needs_pruning: false, newest: None }
+        Self { schedule, store, issuer, member, trust_bundle, last: None, needs_pruning: false, newest: None }
     }
 
     async fn take(&mut self) -> anyhow::Result<()> {
@@ -113,7 +113,7 @@ impl Backups {
         self.store.get(Get::key("/")).await?;
         // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
         let header = Header::new(&trust_domain, &self.ca_keys().await?);
-        let file = tempfile::tempfile_in(&self.data_dir)?;
+        let file = tempfile::tempfile_in(&self.member.data_dir)?;
         save(&file, header, self.store.snapshot().await?, passphrase, LOG_N).await?;
         bucket.upload(&name, file).await?;
         info!(url = %format_args!("{url}/{name}"), "saved a backup");
@@ -140,7 +140,7 @@ impl Backups {
     }
 
     async fn ca_keys(&self) -> anyhow::Result<IssuingCa> {
-        let key_store = workload_ca_keys(&self.data_dir);
+        let key_store = self.member.workload_ca_keys();
         Ok(wire_ca(&spawn_blocking(move || key_store.export()).await??))
     }
 

@@ -2,6 +2,8 @@
 //!
 //! - It has the CA's keys, a checkpoint of the CA log, and the resources that are not synced. Without those, a rebuild
 //!   would drop the policies of `mesh apply`, and with them the default that requires mutual TLS.
+//! - An external key-encryption key encrypts the issuing key and the shared secret, once all members can decrypt them.
+//!   The shared secret encrypts all other secrets in the checkpoint.
 //! - A revocation or a rotation is saved at once, and any other change within seconds. An idle mesh writes nothing.
 //! - A Secret holds 1 MiB. Beyond that, resources are left out by their [`rank`], so that no tenant displaces those of
 //!   administrators.
@@ -14,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use ca::{CaKeys, CaLogCheckpoint, CaLogView};
+use ca::{CaError, CaKeys, CaLogCheckpoint, CaLogView, ExternalKeks};
 use client::{Client, Get, Tenure};
 use compiler::CompiledMesh;
 use flate2::{
@@ -22,7 +24,7 @@ use flate2::{
     read::{GzDecoder, GzEncoder},
 };
 use kubernetes::{CA_SECRET, rebuild};
-use member::workload_ca_keys;
+use member::VersionReader;
 use prost::Message;
 use proto::{
     etcdserverpb::{RangeResponse, ResponseHeader},
@@ -35,7 +37,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tracing::warn;
-use types::Revision;
+use types::{Release, Revision};
+use zeroize::Zeroizing;
 
 use super::StatefulSetPod;
 
@@ -52,6 +55,9 @@ const UNCOMPRESSED_BYTES_MAX: usize = 16 << 20;
 /// recovery.
 const REVISION_BUMP: i64 = 1_000_000_000;
 
+/// The first release that decrypts the values of the Secret.
+const SEALED_SINCE: Release = Release::new(0, 5);
+
 /// The keys of the Secret.
 const ROOT: &str = "root.der";
 const ISSUING: &str = "issuing.der";
@@ -62,6 +68,7 @@ const STORE: &str = "store.gz";
 
 #[derive(Clone)]
 pub(super) struct Checkpoint {
+    /// As the Secret has them, so their secrets may be encrypted.
     keys: CaKeys,
     ca_log: CaLogCheckpoint,
     /// The revision of the store.
@@ -86,6 +93,12 @@ impl Checkpoint {
         let ca_log = CaLogCheckpoint::decode(&unzip(CA_LOG)?)?;
         let RangeResponse { header, kvs, .. } = RangeResponse::decode(&unzip(STORE)?[..])?;
         Ok(Self { keys, ca_log, revision: header.unwrap_or_default().revision, kvs })
+    }
+
+    /// Checks that `keks` decrypt the data of the Secret.
+    pub(super) fn check_kek(data: &BTreeMap<String, Vec<u8>>, keks: &ExternalKeks) -> anyhow::Result<()> {
+        let unsealed = data.get(SHARED_SECRET).map(|value| keks.unseal(SHARED_SECRET, value)).transpose();
+        unsealed.map(drop).with_context(|| format!("cannot use the Secret {CA_SECRET}"))
     }
 
     fn encode(self) -> io::Result<BTreeMap<String, Vec<u8>>> {
@@ -141,7 +154,8 @@ impl Checkpoint {
             Some(member::KeyValue { key, value, create_revision, mod_revision, version, lease: None })
         };
         let kvs = self.kvs.into_iter().chain([mark]).filter_map(stored).collect();
-        member::restore_checkpoint(member.clone(), (self.keys, self.ca_log), kvs, revision).await?;
+        let keys = map_secrets(&self.keys, |name, value| member.keks.unseal(name, value))?;
+        member::restore_checkpoint(member.clone(), (keys, self.ca_log), kvs, revision).await?;
         Ok(())
     }
 
@@ -155,6 +169,15 @@ impl Checkpoint {
     }
 }
 
+/// Encrypts or decrypts the secrets of `keys`. `convert` gets the key of each value in the Secret.
+fn map_secrets(
+    keys: &CaKeys,
+    convert: impl Fn(&str, &[u8]) -> Result<Zeroizing<Vec<u8>>, CaError>,
+) -> Result<CaKeys, CaError> {
+    let issuing_key = convert(ISSUING_KEY, &keys.issuing_key)?;
+    Ok(CaKeys { issuing_key, shared_secret: convert(SHARED_SECRET, &keys.shared_secret)?, ..keys.clone() })
+}
+
 impl StatefulSetPod {
     /// Keeps the checkpoint in the Secret current, whenever this member has the lock for that. It never returns.
     pub(crate) async fn save_checkpoints(
@@ -162,15 +185,21 @@ impl StatefulSetPod {
         store: Client,
         ca_log: CaLogView,
         configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
+        version: VersionReader,
     ) {
         let work = async |tenure: Tenure| {
             let mut trust_bundle = ca_log.trust_bundle_changes();
             let mut saved = None;
+            let mut keks = ExternalKeks::default();
             loop {
                 let started = Instant::now();
+                if keks.is_empty() && !self.member.keks.is_empty() && version() >= SEALED_SINCE {
+                    keks = self.member.keks.clone();
+                    saved = None;
+                }
                 let compiled = configuration.borrow().clone();
                 if let Some(compiled) = compiled {
-                    let outcome = self.save(&store, &ca_log, &compiled, &mut saved).await;
+                    let outcome = self.save(&store, &ca_log, &compiled, &keks, &mut saved).await;
                     tenure.report(outcome.is_ok());
                     if let Err(error) = outcome {
                         warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
@@ -190,6 +219,7 @@ impl StatefulSetPod {
         store: &Client,
         ca_log: &CaLogView,
         compiled: &CompiledMesh,
+        sealing: &ExternalKeks,
         saved: &mut Option<Checkpoint>,
     ) -> anyhow::Result<()> {
         // The record first, and then linearizable reads. If another member saves a later state, the write below fails.
@@ -203,11 +233,12 @@ impl StatefulSetPod {
         let tree_size = ca_log.tree_head()?.size;
         let unchanged =
             saved.as_ref().map(|saved| &saved.ca_log).filter(|saved| saved.tree_size() == Ok(tree_size)).cloned();
-        let key_store = workload_ca_keys(&self.member.data_dir);
+        let key_store = self.member.workload_ca_keys();
         let ca_log = ca_log.clone();
         // The keys first: if a rotation replaces them meanwhile, the CA log has the later ones.
         let read = move || anyhow::Ok((key_store.export()?, unchanged.map_or_else(|| ca_log.checkpoint(), Ok)?));
         let (keys, ca_log) = spawn_blocking(read).await??;
+        let keys = map_secrets(&keys, |name, value| sealing.seal(name, value))?;
         let now = Checkpoint { keys, ca_log, revision, kvs };
         if saved.as_ref().is_none_or(|saved| !saved.has_same_content(&now)) {
             let copy = now.clone();

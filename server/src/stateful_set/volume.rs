@@ -1,15 +1,18 @@
 //! The volume of a server's pod: its data directory, and the files beside it that outlast a restart.
 
-use std::{fs, io, path::PathBuf};
+use std::{fs, io};
 
 use anyhow::Context;
-use member::{member_ca_keys, workload_ca_keys};
 use tracing::warn;
+
+use crate::bootstrap::admin_files;
 
 /// The extensions of the names beside the data directory.
 const EPOCH: &str = "epoch";
 const FORCE: &str = "force-new-cluster";
 const STALE: &str = "stale";
+/// The directory of the administrator's credentials, if the volume is the pod's working directory.
+const CREDENTIALS: &str = "credentials";
 
 /// What a data directory has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,19 +25,18 @@ pub(super) enum Content {
 }
 
 pub(super) struct Volume {
-    data_dir: PathBuf,
+    member: member::Config,
 }
 
 impl Volume {
-    pub(super) fn new(data_dir: PathBuf) -> Self {
-        Self { data_dir }
+    pub(super) fn new(member: member::Config) -> Self {
+        Self { member }
     }
 
     pub(super) fn content(&self) -> anyhow::Result<Content> {
-        let data_dir = &self.data_dir;
-        Ok(if member::last_boot(data_dir)?.is_none() || !workload_ca_keys(data_dir).exists() {
+        Ok(if member::last_boot(&self.member.data_dir)?.is_none() || !self.member.workload_ca_keys().exists() {
             Content::Empty
-        } else if member_ca_keys(data_dir).exists() {
+        } else if self.member.member_ca_keys().exists() {
             Content::Member
         } else {
             Content::Restored
@@ -43,36 +45,54 @@ impl Volume {
 
     /// The epoch of its member's cluster.
     pub(super) fn epoch(&self) -> anyhow::Result<u32> {
-        let path = self.data_dir.with_extension(EPOCH);
+        let path = self.member.data_dir.with_extension(EPOCH);
         let Some(text) = if_exists(fs::read_to_string(&path))? else { return Ok(0) };
         text.trim().parse().with_context(|| format!("{} has no number", path.display()))
     }
 
     pub(super) fn set_epoch(&self, epoch: u32) -> io::Result<()> {
-        tls::write_private(&self.data_dir.with_extension(EPOCH), epoch.to_string().as_bytes())
+        tls::write_private(&self.member.data_dir.with_extension(EPOCH), epoch.to_string().as_bytes())
     }
 
     /// Makes the next start remove all other members.
     pub(super) fn request_force(&self) -> io::Result<()> {
-        fs::write(self.data_dir.with_extension(FORCE), "")
+        fs::write(self.member.data_dir.with_extension(FORCE), "")
     }
 
     pub(super) fn take_force_request(&self) -> io::Result<bool> {
-        Ok(if_exists(fs::remove_file(self.data_dir.with_extension(FORCE)))?.is_some())
+        Ok(if_exists(fs::remove_file(self.member.data_dir.with_extension(FORCE)))?.is_some())
     }
 
     /// Empties the data directory. The last member that was set aside stays on the volume, for an operator who needs
     /// its data.
     pub(super) fn set_aside(&self) -> anyhow::Result<()> {
         self.take_force_request()?;
-        if member::last_boot(&self.data_dir)?.is_none() {
-            if_exists(fs::remove_dir_all(&self.data_dir))?;
+        if member::last_boot(&self.member.data_dir)?.is_none() {
+            if_exists(fs::remove_dir_all(&self.member.data_dir))?;
             return Ok(());
         }
-        let stale = self.data_dir.with_extension(STALE);
+        let stale = self.member.data_dir.with_extension(STALE);
         warn!(moved_to = %stale.display(), "the member on this volume belongs to an earlier cluster");
         if_exists(fs::remove_dir_all(&stale))?;
-        Ok(fs::rename(&self.data_dir, stale)?)
+        Ok(fs::rename(&self.member.data_dir, stale)?)
+    }
+
+    /// With an external key-encryption key, the volume must not give away the keys that lie beside the data directory.
+    /// Those are the keys of a member that was set aside, and the administrator's credentials of an earlier start.
+    pub(super) fn protect_leftovers(&self) -> anyhow::Result<()> {
+        if self.member.keks.is_empty() {
+            return Ok(());
+        }
+        let stale = member::Config { data_dir: self.member.data_dir.with_extension(STALE), ..self.member.clone() };
+        if stale.data_dir.exists()
+            && let Err(error) = stale.reseal_keys()
+        {
+            warn!(%error, "cannot encrypt the keys of the member that was set aside: delete its directory");
+        }
+        for file in admin_files(&self.member.data_dir.with_file_name(CREDENTIALS)) {
+            if_exists(fs::remove_file(&file)).with_context(|| format!("cannot delete {}", file.display()))?;
+        }
+        Ok(())
     }
 }
 
@@ -90,11 +110,12 @@ mod tests {
     #[test]
     fn an_attempt_to_join_leaves_the_volume_empty() {
         let directory = tempfile::tempdir().unwrap();
-        let volume = Volume::new(directory.path().join("data"));
+        let volume =
+            Volume::new(member::Config { data_dir: directory.path().join("data"), ..member::Config::default() });
         volume.set_epoch(2).unwrap();
-        member::join_nonce(&volume.data_dir).unwrap();
+        member::join_nonce(&volume.member.data_dir).unwrap();
         assert_eq!(volume.content().unwrap(), Content::Empty);
         volume.set_aside().unwrap();
-        assert!(!volume.data_dir.exists());
+        assert!(!volume.member.data_dir.exists());
     }
 }

@@ -70,6 +70,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The directory of the log, created with mode 0700 if absent. Default: in the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// The keys that encrypt the private keys in the data directory. Default none: a key in that directory does.
+    pub keks: ca::ExternalKeks,
     /// The URLs at which clients reach this member, as `MemberList` shows them. Default `http://localhost:2379`.
     pub advertise_client_urls: Vec<String>,
     /// The `HOST:PORT` at which proxies reach this member, as `Versions` shows it. Default none: there is no mesh.
@@ -125,6 +127,7 @@ impl Default for Config {
             name: "default".to_owned(),
             data_dir: PathBuf::from("default.meshstore"),
             wal_dir: None,
+            keks: ca::ExternalKeks::default(),
             advertise_mesh_address: None,
             advertise_client_urls: vec!["http://localhost:2379".to_owned()],
             advertise_peer_urls: vec!["http://localhost:2380".to_owned()],

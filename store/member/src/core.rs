@@ -35,7 +35,7 @@ use crate::{
     config::Config,
     peers::connections::Connections,
     state_machine::StateMachine,
-    storage::{ca_keys::workload_ca_keys, corruption::CorruptionMonitor, quota::SpaceQuota},
+    storage::{corruption::CorruptionMonitor, quota::SpaceQuota},
     telemetry::{Metrics, calls::CallMetrics},
 };
 
@@ -89,7 +89,7 @@ impl Core {
         (cluster, member, connections): (ClusterId, MemberId, Connections),
     ) -> Self {
         let range_scans = Arc::new(Semaphore::new(RANGE_SCANS_MAX));
-        let has_ca_keys = workload_ca_keys(&config.data_dir).exists();
+        let has_ca_keys = config.workload_ca_keys().exists();
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         Self {

@@ -60,7 +60,7 @@ pub use join::data_dir::{
     JoinError, JoinedMember, LastBoot, ca_keys_from_wire, create_joined_member, join_nonce, last_boot, wire_ca,
 };
 pub use join::service::MeshAddresses;
-pub use member::{CONTROL_PLANE_TXN_OPS_MAX, Member, PeerPort};
+pub use member::{CONTROL_PLANE_TXN_OPS_MAX, Member, PeerPort, VersionReader};
 pub use offline::{
     export::export_snapshot,
     restore::{RestoreOptions, RestoreSummary, restore_checkpoint, restore_snapshot},
@@ -68,10 +68,7 @@ pub use offline::{
 };
 pub use services::cluster::ServiceAuthority;
 pub use snapshot::{SnapshotError, load::RestoreProgress};
-pub use storage::{
-    ca_keys::{member_ca_keys, workload_ca_keys},
-    simulated_disk::SimulatedDisk,
-};
+pub use storage::{ca_keys::has_mesh_keys, simulated_disk::SimulatedDisk};
 pub use store::KeyValue;
 
 /// The version of etcd's API that this member speaks, as `Status` reports it.

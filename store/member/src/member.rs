@@ -68,7 +68,6 @@ use crate::{
     startup::resources::{MemberResources, raft_config},
     state_machine::StateMachine,
     storage::{
-        ca_keys::member_ca_keys,
         corruption,
         data_dir::{STATE, make_private},
         quota::SpaceQuota,
@@ -114,6 +113,9 @@ pub struct Member {
     background: TaskGroup,
 }
 
+/// Returns the cluster's version, which is the oldest release that a member may run.
+pub type VersionReader = Arc<dyn Fn() -> types::Release + Send + Sync>;
+
 impl Member {
     /// Opens or creates the data directory, and joins the cluster.
     ///
@@ -124,15 +126,18 @@ impl Member {
     }
 
     async fn start_on(config: Config) -> Result<Self, ServerError> {
+        config.check_keys()?;
         make_private(&config.data_dir)?;
-        let resources = MemberResources::of_data_dir(&config).await?;
+        let resources = MemberResources::of_data_dir(&config, false).await?;
+        // The data directory is locked now, so no other server reads these keys.
+        config.reseal_keys()?;
         Self::run(resources, config).await
     }
 
     /// Opens the data directory of a member without contacting other members, and without background tasks. Applies the
     /// log entries that it knows to be committed. Also opens a member that was removed from its cluster.
     pub(crate) async fn open_offline(config: Config) -> Result<Self, ServerError> {
-        let resources = MemberResources { dialer: None, ..MemberResources::of_data_dir(&config).await? };
+        let resources = MemberResources::of_data_dir(&config, true).await?;
         let (member, _) = Self::open(resources, config, true).await?;
         Ok(member)
     }
@@ -345,7 +350,7 @@ impl Member {
     /// # Errors
     /// [`ServerError::Ca`] if its keys cannot be written, or belong to another cluster.
     pub fn create_member_ca(&self) -> Result<(), ServerError> {
-        let key_store = member_ca_keys(&self.core.config.data_dir);
+        let key_store = self.core.config.member_ca_keys();
         MemberCa::create(&key_store, &members_trust_domain(self.core.cluster), Time::now())?;
         Ok(())
     }
@@ -355,6 +360,12 @@ impl Member {
         let core = Arc::clone(&self.core);
         let ca_log = self.ca_log.clone();
         tasks.spawn_restarting("ca-log-time", move || ca_log::keep_time(Arc::clone(&core), ca_log.clone()));
+    }
+
+    /// For a task that writes a format outside the log, which earlier releases cannot read.
+    pub fn version_reader(&self) -> VersionReader {
+        let core = Arc::clone(&self.core);
+        Arc::new(move || core.version())
     }
 
     /// The quota of the store, in bytes. `None` if it has none.

@@ -103,7 +103,9 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
         lines.push(format!(
             "The snapshot has no private keys of trust domain {trust_domain}. Before you start the member,"
         ));
-        lines.push("copy ca/ and ca.kek from the data directory of the saved member".to_owned());
+        lines.push(
+            "copy ca/ and ca.kek from the data directory of the saved member, or ca/ if it has --kek-file".to_owned(),
+        );
         lines.extend(revoked_lines(revoked));
     }
     lines.push(String::new());

@@ -1,6 +1,7 @@
 {{- $image := or .Values.image (print "meshstore:" .Chart.AppVersion) }}
 {{- $backup := .Values.backup }}
 {{- $usesBucket := or $backup.url $backup.restoreFrom }}
+{{- $kek := or .Values.kek dict }}
 {{- $server := .Values.server -}}
 apiVersion: v1
 kind: Service
@@ -137,7 +138,7 @@ spec:
         args:
         - server
         - --name=$(POD_NAME)
-        - --data-dir=data
+        - --data-dir={{ if $kek.volume }}/var/lib/meshstore/{{ end }}data
         - --mtls={{ .Values.mtls }}
         - --listen-mesh-addr=[::]:15012
         # The control plane port is advertised at this host, too.
@@ -177,12 +178,16 @@ spec:
         {{- end }}
         env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        {{- if $kek.volume }}
+        # Unlike a flag, this also reaches the commands that `kubectl exec` runs.
+        - {name: ETCD_KEK_FILE, value: "{{ range $index, $file := or $kek.files (list "kek") }}{{ if $index }},{{ end }}/var/run/kek/{{ $file }}{{ end }}"}
+        {{- end }}
         {{- if $usesBucket }}
         # A missing Secret fails the backups, and must not keep the control plane from starting.
         envFrom: [{secretRef: {name: {{ toJson $backup.secretName }}, optional: true}}]
         {{- end }}
-        # Commands that `kubectl exec` runs find credentials/ there.
-        workingDir: /var/lib/meshstore
+        # Commands that `kubectl exec` runs find credentials/ there. With a key-encryption key, those stay off the disk.
+        workingDir: {{ if $kek.volume }}/var/run/admin{{ else }}/var/lib/meshstore{{ end }}
         ports:
         - {name: mesh, containerPort: 15012, protocol: TCP}
         - {name: peer, containerPort: 2380, protocol: TCP}
@@ -205,7 +210,15 @@ spec:
         {{- if $usesBucket }}
         - {name: backup, mountPath: /var/run/backup, readOnly: true}
         {{- end }}
+        {{- if $kek.volume }}
+        - {name: kek, mountPath: /var/run/kek, readOnly: true}
+        - {name: admin, mountPath: /var/run/admin}
+        {{- end }}
       volumes:
+      {{- if $kek.volume }}
+      - {{ merge (dict "name" "kek") $kek.volume | toJson }}
+      - {name: admin, emptyDir: {medium: Memory}}
+      {{- end }}
       {{- if $usesBucket }}
       - {name: backup, secret: {secretName: {{ toJson $backup.secretName }}, optional: true}}
       {{- end }}

@@ -13,9 +13,9 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::{
+    config::Config,
     durable_file::write_durably,
     identity::member_file::{Identity, IdentityError},
-    storage::ca_keys::{member_ca_keys, workload_ca_keys},
 };
 
 /// The file with the nonce of an attempt to join, until the member exists.
@@ -121,12 +121,8 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
 ///
 /// # Errors
 /// See [`JoinError`]. The member cannot start then, and the call can be repeated.
-pub fn create_joined_member(
-    data_dir: &Path,
-    name: &str,
-    peer_urls: &[String],
-    response: &pb::JoinResponse,
-) -> Result<JoinedMember, JoinError> {
+pub fn create_joined_member(config: &Config, response: &pb::JoinResponse) -> Result<JoinedMember, JoinError> {
+    let Config { data_dir, name, advertise_peer_urls, .. } = config;
     check_uninitialized(data_dir)?;
     make_private(data_dir)?;
     let joined = JoinedMember { cluster: ClusterId(response.cluster_id), member: MemberId(response.member_id) };
@@ -136,12 +132,12 @@ pub fn create_joined_member(
     let keys = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(ca_keys_from_wire).ok_or(JoinError::Malformed("keys"));
     let workloads = keys(&response.workloads)?;
     let members = keys(&response.peers)?;
-    for (key_store, keys) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
+    for (key_store, keys) in [(config.workload_ca_keys(), workloads), (config.member_ca_keys(), members)] {
         if !key_store.exists() {
             key_store.import(&keys)?;
         }
     }
-    Identity::joined_member(joined.cluster, joined.member, name.to_owned(), peer_urls.to_vec()).save(data_dir)?;
+    Identity::joined_member(joined.cluster, joined.member, name.clone(), advertise_peer_urls.clone()).save(data_dir)?;
     if let Err(error) = fs::remove_file(data_dir.join(NONCE_FILE))
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -183,8 +179,15 @@ mod tests {
 
     use super::*;
 
+    const PEER_URL: &str = "https://10.0.0.2:2380";
+
+    fn member(data_dir: &Path) -> Config {
+        let advertise_peer_urls = vec![PEER_URL.to_owned()];
+        Config { name: "b".to_owned(), data_dir: data_dir.to_owned(), advertise_peer_urls, ..Config::default() }
+    }
+
     fn join_response(dir: &Path) -> pb::JoinResponse {
-        let key_store = member_ca_keys(dir);
+        let key_store = member(dir).member_ca_keys();
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
         MemberCa::create(&key_store, &cluster, Time::now()).expect("created");
         let keys = wire_ca(&key_store.export().expect("exported"));
@@ -199,17 +202,16 @@ mod tests {
         fs::create_dir(dir.path().join("a")).expect("a directory");
         let response = join_response(&dir.path().join("a"));
         let data = dir.path().join("b");
-        let urls = ["https://10.0.0.2:2380".to_owned()];
         assert_eq!(last_boot(&data).expect("readable"), None);
-        let joined = create_joined_member(&data, "b", &urls, &response).expect("prepared");
+        let joined = create_joined_member(&member(&data), &response).expect("prepared");
         assert_eq!(joined, JoinedMember { cluster: ClusterId(1), member: MemberId(0xb) });
-        let expected = LastBoot { name: "b".to_owned(), peer_urls: urls.to_vec() };
+        let expected = LastBoot { name: "b".to_owned(), peer_urls: vec![PEER_URL.to_owned()] };
         assert_eq!(last_boot(&data).expect("readable"), Some(expected));
-        assert!(MemberCa::open(&member_ca_keys(&data)).expect("unsealed").is_some());
+        assert!(MemberCa::open(&member(&data).member_ca_keys()).expect("unsealed").is_some());
         let key = &response.peers.as_ref().expect("keys").issuing_key[..];
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
         assert!(!sealed.windows(32).any(|window| key.windows(32).any(|part| part == window)));
-        let again = create_joined_member(&data, "b", &urls, &response).expect_err("already initialized");
+        let again = create_joined_member(&member(&data), &response).expect_err("already initialized");
         assert!(matches!(again, JoinError::AlreadyInitialized { .. }), "{again}");
     }
 
@@ -227,7 +229,7 @@ mod tests {
         assert_eq!(fs::metadata(&file).expect("kept").permissions().mode() & 0o777, 0o600);
         fs::write(&file, &nonce[1..]).expect("truncated");
         assert_ne!(join_nonce(&data).expect("a new attempt"), nonce);
-        create_joined_member(&data, "b", &[], &response).expect("prepared");
+        create_joined_member(&member(&data), &response).expect("prepared");
         assert!(!file.exists());
         assert!(matches!(join_nonce(&data).expect_err("initialized"), JoinError::AlreadyInitialized { .. }));
     }
@@ -242,7 +244,7 @@ mod tests {
             ("d", pb::JoinResponse { member_id: 0, ..whole }),
         ] {
             let data = dir.path().join(name);
-            assert!(create_joined_member(&data, "b", &[], &lacking).is_err());
+            assert!(create_joined_member(&member(&data), &lacking).is_err());
             assert_eq!(last_boot(&data).expect("readable"), None);
         }
     }

@@ -24,7 +24,6 @@ use crate::{
     identity::ids,
     join::{data_dir::wire_ca, is_member_name},
     snapshot::{self, stream::SnapshotSlots},
-    storage::ca_keys::{member_ca_keys, workload_ca_keys},
     wire::{
         members::{has_any, learners, wire_member},
         status::{name_taken, not_changed, peer_port_disabled, too_many_learners},
@@ -113,7 +112,7 @@ impl Membership for JoinService {
         // A member without a leader would return stale state for every scheduled backup.
         self.core.wait_for_read_index().await?;
         // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
-        let keys = Some(export(workload_ca_keys(&self.core.config.data_dir)).await?);
+        let keys = Some(export(self.core.config.workload_ca_keys()).await?);
         let first = tokio_stream::once(Ok(pb::BackupResponse { keys, ..Default::default() }));
         let chunks = snapshot::stream::stream(&self.core, self.state.clone(), &self.snapshots)
             .map_ok(|chunk| pb::BackupResponse { keys: None, snapshot: chunk.blob });
@@ -197,8 +196,8 @@ impl Membership for JoinService {
             return Err(name_taken(&name, other.id));
         }
         // Read before the join token is used, since it may fail.
-        let workloads = export(workload_ca_keys(&self.core.config.data_dir)).await?;
-        let peers = export(member_ca_keys(&self.core.config.data_dir)).await?;
+        let workloads = export(self.core.config.workload_ca_keys()).await?;
+        let peers = export(self.core.config.member_ca_keys()).await?;
         let id = ids::added_member_id(&urls, unix_time());
         let id =
             MemberId(self.issuer.use_member_token(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);

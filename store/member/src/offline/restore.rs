@@ -27,7 +27,6 @@ use crate::{
         read::SnapshotFile,
     },
     storage::{
-        ca_keys::workload_ca_keys,
         data_dir::{STATE, open_state},
         log_dir,
     },
@@ -78,7 +77,7 @@ pub async fn restore_snapshot(
     restore: RestoreOptions,
     progress: impl FnMut(RestoreProgress) + Send + 'static,
 ) -> Result<RestoreSummary, SnapshotError> {
-    create_data_dir(restore.config.clone(), move |dir| load(&restore, dir, progress)).await
+    create_data_dir(restore.config.clone(), move |staged| load(&restore, staged, progress)).await
 }
 
 /// Creates a data directory that has only a CA and some keys. The keys keep their revisions, and must have no leases.
@@ -93,10 +92,10 @@ pub async fn restore_checkpoint(
     revision: i64,
 ) -> Result<RestoreSummary, SnapshotError> {
     kvs.sort_by_key(|kv| kv.mod_revision);
-    let load = move |dir: &Path| {
-        let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
+    let load = move |staged: &Config| {
+        let state = open_state(staged.data_dir.join(STATE)).map_err(member_error)?.engine();
         ca_log.restore(&state, Time::now()).map_err(|error| member_error(error.into()))?;
-        workload_ca_keys(dir).import(&ca_keys).map_err(|error| member_error(error.into()))?;
+        staged.workload_ca_keys().import(&ca_keys).map_err(|error| member_error(error.into()))?;
         let mut loader = Loader::new(&state)?;
         for (sub_revision, kv) in (0..).zip(kvs) {
             loader.key_write(&KeyWrite { sub_revision, change: Change::Put(kv) })?;
@@ -106,16 +105,16 @@ pub async fn restore_checkpoint(
     create_data_dir(config, load).await
 }
 
-/// `load` creates the state of the member in the directory that it gets.
+/// `load` creates the state of the member in the data directory of the configuration that it gets.
 async fn create_data_dir(
     config: Config,
-    load: impl FnOnce(&Path) -> Result<LoadStats, SnapshotError> + Send + 'static,
+    load: impl FnOnce(&Config) -> Result<LoadStats, SnapshotError> + Send + 'static,
 ) -> Result<RestoreSummary, SnapshotError> {
-    let Config { data_dir, wal_dir, .. } = config.clone();
+    let target = config.clone();
     let blocking = tokio::task::spawn_blocking(move || {
-        wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
-        let staging = StagingDir::start(&data_dir)?;
-        let loaded = load(&staging.dir)?;
+        target.wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
+        let staging = StagingDir::start(&target.data_dir)?;
+        let loaded = load(&Config { data_dir: staging.dir.clone(), ..target })?;
         Ok::<_, SnapshotError>((staging, loaded))
     });
     let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
@@ -156,17 +155,17 @@ fn trust_domain(ca_log: &CaLogView) -> Result<Option<TrustDomain>, SnapshotError
 /// Creates the state of the member, and closes it again.
 fn load(
     restore: &RestoreOptions,
-    dir: &Path,
+    staged: &Config,
     mut progress: impl FnMut(RestoreProgress),
 ) -> Result<LoadStats, SnapshotError> {
     let verified = |bytes| progress(RestoreProgress::Verified(bytes));
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
-    let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
+    let state = open_state(staged.data_dir.join(STATE)).map_err(member_error)?.engine();
     check_release(source.meta()?.release)?;
     let loaded = load_snapshot(&source, &state, restore.bump_revision, progress)?;
     CaLog::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
     if let Some(keys) = &restore.ca_keys {
-        workload_ca_keys(dir).import(keys).map_err(|error| member_error(error.into()))?;
+        staged.workload_ca_keys().import(keys).map_err(|error| member_error(error.into()))?;
     }
     Ok(loaded)
 }

@@ -13,7 +13,6 @@ use crate::{
     error::ServerError,
     identity::{ids, member_file::Identity},
     peers::{certificates::PeerSecurity, find_own_id::find_own_id},
-    storage::ca_keys::member_ca_keys,
 };
 
 /// A member whose identity is known.
@@ -22,8 +21,6 @@ pub(crate) struct KnownMember {
     pub(crate) identity: Identity,
     /// The cluster to form or join, as configured.
     pub(crate) initial_cluster: InitialCluster,
-    /// How it authenticates to other members. `None`: it cannot connect to them.
-    pub(crate) security: Option<PeerSecurity>,
 }
 
 /// Loads the member's identity, or creates it in an empty data directory.
@@ -38,9 +35,7 @@ pub(crate) async fn load_or_create(config: &Config) -> Result<KnownMember, Serve
             (create_identity(config, &initial_cluster).await?, initial_cluster)
         }
     };
-    let ids = (identity.cluster(), identity.member());
-    let security = PeerSecurity::open(config.peer_files.as_ref(), &member_ca_keys(&config.data_dir), ids)?;
-    Ok(KnownMember { identity, initial_cluster, security })
+    Ok(KnownMember { identity, initial_cluster })
 }
 
 /// How the member starts if its log is empty. That is possible only while its state is new.

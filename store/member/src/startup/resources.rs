@@ -39,9 +39,15 @@ pub(crate) struct MemberResources {
 }
 
 impl MemberResources {
-    /// Opens an existing data directory.
-    pub(crate) async fn of_data_dir(config: &Config) -> Result<Self, ServerError> {
-        let KnownMember { identity, initial_cluster, security } = bootstrap::load_or_create(config).await?;
+    /// Opens an existing data directory. A member that `is_offline` contacts no other member, so it needs no key.
+    pub(crate) async fn of_data_dir(config: &Config, is_offline: bool) -> Result<Self, ServerError> {
+        let KnownMember { identity, initial_cluster } = bootstrap::load_or_create(config).await?;
+        let ids = (identity.cluster(), identity.member());
+        let security = if is_offline {
+            None
+        } else {
+            PeerSecurity::open(config.peer_files.as_ref(), &config.member_ca_keys(), ids)?
+        };
         let state_dir = config.data_dir.join(STATE);
         let state = open_state(state_dir.clone())?;
         let is_new = state_machine::is_new(&state.engine());
