@@ -3,7 +3,7 @@
 //! This job does what an administrator does with `identity csr` and `identity rotate`. The rotation then takes its
 //! usual steps.
 
-use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
 use ca::{CaPhase, ExternalCa, IssueError, Issuer, Time, TrustedCa};
@@ -11,16 +11,9 @@ use kubernetes::{
     ApiClient,
     cert_manager::{self, IssuerRef},
 };
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
-    process::Command,
-    time::timeout,
-};
+use tokio::process::Command;
 
 use crate::job::Job;
-
-const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
-const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 
 /// What signs the mesh's CA.
 #[derive(Clone, Debug)]
@@ -58,8 +51,7 @@ impl Job for CaRenewal {
         let csr = self.issuer.ca_csr().await?;
         let signed = match &self.upstream {
             UpstreamCa::Command(program) => {
-                let chain = timeout(COMMAND_TIMEOUT, run(Command::new(program), &csr)).await;
-                let chain = chain.with_context(|| format!("it has not exited within {COMMAND_TIMEOUT:?}")).flatten();
+                let chain = tasks::command_output(Command::new(program), csr.as_bytes()).await;
                 let chain = chain.with_context(|| format!("the command {} has failed", program.display()))?;
                 ExternalCa { cert_chain: chain.into(), ..ExternalCa::default() }
             }
@@ -81,47 +73,4 @@ fn is_due(newest: &TrustedCa) -> bool {
     let now = Time::now();
     newest.phase == CaPhase::Active
         && (newest.plugged_in.is_none() || newest.issuer_not_after.since(now) <= now.since(newest.since))
-}
-
-/// Returns the command's standard output.
-async fn run(mut command: Command, input: &str) -> anyhow::Result<Vec<u8>> {
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A CSR fits into the pipe. If the command has exited already, its status says why.
-        let _ = stdin.write_all(input.as_bytes()).await;
-    }
-    let (output, errors) = tokio::try_join!(read(child.stdout.take()), read(child.stderr.take()))?;
-    let status = child.wait().await?;
-    ensure!(
-        status.success(),
-        "{status}: {:.300}",
-        String::from_utf8_lossy(&errors).trim().lines().last().unwrap_or_default()
-    );
-    Ok(output)
-}
-
-async fn read(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if let Some(pipe) = pipe {
-        pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
-    }
-    Ok(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_command_gets_the_csr_and_its_failure_is_explained() {
-        let shell = async |script| {
-            let mut command = Command::new("sh");
-            command.args(["-c", script]);
-            run(command, "csr").await.map_err(|error| error.to_string())
-        };
-        assert_eq!(shell("cat").await, Ok(b"csr".to_vec()));
-        assert_eq!(shell("echo Vault is sealed >&2; exit 2").await, Err("exit status: 2: Vault is sealed".to_owned()));
-        assert!(shell("yes").await.is_err());
-    }
 }

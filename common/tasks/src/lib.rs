@@ -8,12 +8,14 @@
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
 mod children;
+mod command;
 pub mod exit_with_parent;
 mod supervisor;
 pub mod systemd;
 mod tick;
 
 pub use children::propagate_failure;
+pub use command::{CommandError, command_output};
 pub use dial::Backoff;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};
 pub use tick::next_tick;
