@@ -161,6 +161,12 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let requested = next();
     let names = next();
     let caller = match caller % 8 {
+        6 if caller >= 128 => Caller::Jwt(types::AttestedJwt {
+            entry: "a".to_owned(),
+            issuer: "https://a".to_owned(),
+            subject: caller.to_string(),
+            claims: "{}".to_owned(),
+        }),
         0 | 6 => Caller::Token(hash(caller / 4)),
         1 => Caller::Svid(spiffe_id_of(caller / 4)),
         2 => Caller::Certificate(spiffe_id_of(caller / 4), [1 + caller / 64; 16]),

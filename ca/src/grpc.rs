@@ -1,7 +1,7 @@
 //! The gRPC services: Istio's certificate service, and the administration of the CA.
 //!
-//! - A caller is identified by its join token, by the service account token of its pod, or by the client certificate of
-//!   its connection.
+//! - A caller is identified by its join token, by the service account token of its pod, by an OIDC token, or by the
+//!   client certificate of its connection.
 //! - Administration requires the administrator's identity.
 
 mod identities;
@@ -12,10 +12,12 @@ mod rotation;
 mod workloads;
 
 use std::{
+    net::IpAddr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use jsonwebtoken::dangerous::insecure_decode_claims;
 use proto::audited;
 use proto::{
     ca::{
@@ -32,10 +34,14 @@ use proto::{
         istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
     },
 };
+use serde_json::Value;
 use tls::PeerInfo;
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::{Namespace, ServiceAccount, SpiffeId, UserRole, pod::RELAYED_POD_HEADER};
+use types::{
+    AttestedJwt, Namespace, ServiceAccount, SpiffeId, UserRole,
+    pod::{RELAYED_POD_HEADER, TOKEN_AUDIENCE},
+};
 use zeroize::Zeroizing;
 
 pub use jwt_svids::jwt_svid_service;
@@ -43,8 +49,8 @@ pub use proofs::proof_service;
 
 use crate::{
     ca_log::{AttestedPod, IssuedRecord, Rejection},
-    csr::CSR_BYTES_MAX,
-    issuer::{IssueError, Issuer, LaggingProxies, Verifier},
+    csr::{self, CSR_BYTES_MAX},
+    issuer::{Certificate, IssueError, Issuer, LaggingProxies, Verifier},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::{ExternalCa, PlugInError, SignError},
@@ -72,14 +78,24 @@ pub trait PodAttestor: Send + Sync {
     ) -> Result<(Namespace, ServiceAccount, AttestedPod), Status>;
 }
 
-/// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get
+/// Verifies the OIDC tokens of workloads that request an identity. The errors of both methods go to the caller.
+pub trait JwtAttestor: Send + Sync {
+    /// Checks, without cryptography, that the identity accepts any tokens of this token's issuer.
+    fn check_issuer(&self, identity: &SpiffeId, token: &str) -> Result<(), Status>;
+
+    /// Checks the signature and the claims.
+    fn attest(&self, identity: &SpiffeId, token: &str) -> Result<AttestedJwt, Status>;
+}
+
+/// Istio's certificate service: issues certificates for tokens, and renews them. `policy`: which proxies get
 /// certificates for workloads of their hosts. Without `pods`, service account tokens are rejected.
 pub fn certificate_service(
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
     pods: Option<Arc<dyn PodAttestor>>,
+    jwts: Arc<dyn JwtAttestor>,
 ) -> IstioCertificateServiceServer<impl IstioCertificateService> {
-    let service = IstioCertificateServiceServer::new(CertificateService { issuer, policy, pods });
+    let service = IstioCertificateServiceServer::new(CertificateService { issuer, policy, pods, jwts });
     service.max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
@@ -95,6 +111,7 @@ struct CertificateService {
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
     pods: Option<Arc<dyn PodAttestor>>,
+    jwts: Arc<dyn JwtAttestor>,
 }
 
 #[tonic::async_trait]
@@ -126,13 +143,16 @@ impl IstioCertificateService for CertificateService {
             }
             (Some(token), _, None) => match (JoinToken::parse(&token), &self.pods) {
                 (Some(token), _) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
-                (None, Some(pods)) => {
-                    self.issuer.rate_limit_pod_token(connection.addr.ip()).map_err(status)?;
+                (None, Some(pods)) if !has_other_audience(&token) => {
+                    self.issuer.rate_limit_jwt(connection.addr.ip()).map_err(status)?;
                     let (namespace, service_account, pod) = pods.attest(&token, relayed_for.as_deref()).await?;
                     let id = SpiffeId::new(self.issuer.trust_domain().map_err(status)?, namespace, service_account);
                     self.issuer.issue_to_pod(id, pod, csr, ttl).await
                 }
-                (None, None) => Err(IssueError::Unauthenticated),
+                (None, _) if token.contains('.') => {
+                    Ok(self.join_by_jwt(&token, connection.addr.ip(), csr, ttl).await?)
+                }
+                (None, _) => Err(IssueError::Unauthenticated),
             },
             (None, Some(id), None) => {
                 self.check_grant(&id, connection.serial).await?;
@@ -156,7 +176,39 @@ impl IstioCertificateService for CertificateService {
     }
 }
 
+/// Whether a token is a JWT for another audience than that of pods. The API server need not review it then.
+fn has_other_audience(token: &str) -> bool {
+    insecure_decode_claims::<Value>(token).is_ok_and(|claims| match &claims["aud"] {
+        Value::Array(audiences) => audiences.iter().all(|audience| audience != TOKEN_AUDIENCE),
+        audience => audience != TOKEN_AUDIENCE,
+    })
+}
+
 impl CertificateService {
+    /// Issues the identity that the CSR names to the bearer of an OIDC token.
+    async fn join_by_jwt(
+        &self,
+        token: &str,
+        from: IpAddr,
+        csr: String,
+        ttl: Option<Duration>,
+    ) -> Result<Certificate, Status> {
+        let trust_domain = self.issuer.trust_domain().map_err(status)?;
+        let id = csr::spiffe_id(&csr).filter(|id| *id.trust_domain() == trust_domain).ok_or_else(|| {
+            Status::unauthenticated("with an OIDC token, the CSR needs a SPIFFE ID of this mesh as its URI SAN")
+        })?;
+        // The tokens of unknown issuers cost little, so they do not use up the limit of the workloads behind one NAT.
+        self.jwts.check_issuer(&id, token)?;
+        self.issuer.rate_limit_jwt(from).map_err(status)?;
+        let jwt = self.jwts.attest(&id, token)?;
+        let certificate = self.issuer.issue_to_jwt(id.clone(), jwt.clone(), csr, ttl).await.map_err(status)?;
+        // If the entry has changed meanwhile, the search for its certificates may have missed this one.
+        if self.jwts.attest(&id, token)? != jwt {
+            return Err(Status::unavailable("the RegistrationEntry has changed: try again"));
+        }
+        Ok(certificate)
+    }
+
     /// A workload of a joined host renews its certificate only while a grant lets the host run it.
     async fn check_grant(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<(), Status> {
         let Some(serial) = serial else { return Ok(()) };

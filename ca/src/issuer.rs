@@ -31,7 +31,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::info;
-use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
+use types::{AttestedJwt, Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 
 pub use bundle_publisher::publish_trust_bundle;
 pub use ca_log_clock::keep_ca_log_time;
@@ -84,11 +84,12 @@ types::limits! {
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
         /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
-        /// Certificates that one service account, one host with its workloads, or one address with join tokens, can
-        /// request from a server within a minute.
+        /// Certificates that one service account, one host with its workloads, one subject of an OIDC token, or one
+        /// address with tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
         /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from
-        /// a server. The CA log keeps each for an hour after it expires.
+        /// a server. With OIDC tokens, this is for each subject, and a service account gets ten times as many. The CA
+        /// log keeps each for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
     }
 }
@@ -245,6 +246,21 @@ impl Issuer {
     /// The CA log cannot be read, or the cluster has no leader.
     pub async fn certificates_of_hosts(&self) -> Result<Vec<IssuedRecord>, IssueError> {
         self.read(|ca_log| ca_log.valid_certificates(|record| record.host().is_some())).await
+    }
+
+    /// The valid certificates that were obtained by OIDC tokens, each with its token.
+    ///
+    /// # Errors
+    /// The CA log cannot be read, or the cluster has no leader.
+    pub async fn certificates_of_jwts(&self) -> Result<Vec<(IssuedRecord, AttestedJwt)>, IssueError> {
+        self.read(|ca_log| {
+            let mut found = Vec::new();
+            for record in ca_log.valid_certificates(|record| !record.lineage.is_renewable)? {
+                found.extend(ca_log.attested_jwt(&record)?.map(|jwt| (record, jwt)));
+            }
+            Ok(found)
+        })
+        .await
     }
 
     /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can

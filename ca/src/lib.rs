@@ -49,7 +49,7 @@ pub use ca_log::{
     TreeHead, TrustedCa, UnusedToken, UnusedTokens, UseMemberToken,
 };
 pub use csr::CsrError;
-pub use grpc::{PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
+pub use grpc::{JwtAttestor, PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
     CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingProxiesError, Limits,
     RevocationCounts, ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ca_log_time, publish_trust_bundle,

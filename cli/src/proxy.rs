@@ -184,6 +184,10 @@ pub(crate) struct ProxyArgs {
     /// File with the join token; only needed for the first start
     #[arg(long, value_name = "FILE", requires = "trust_bundle", group = "credential")]
     token_file: Option<PathBuf>,
+    /// Program or shell command that prints an OIDC token, which a `RegistrationEntry` accepts; runs for each
+    /// certificate, with the default audience in `MESHSTORE_TRUST_DOMAIN`
+    #[arg(long, value_name = "COMMAND", requires = "trust_bundle", conflicts_with_all = ["token_file", "pod"])]
+    token_command: Option<String>,
     /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API
     /// server; --labels only name it in telemetry
     #[arg(long, requires = "credential", requires = "address", conflicts_with = "envoy")]
@@ -455,7 +459,9 @@ impl ProxyArgs {
     fn join_config(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
         match (&self.trust_bundle, host) {
             (Some(roots), _) if self.pod => Ok(Config { pod_token: self.token_file.clone(), ..token_config(roots, None)? }),
-            (Some(roots), _) => token_config(roots, self.token_file.as_deref()),
+            (Some(roots), _) => {
+                Ok(Config { token_command: self.token_command.clone(), ..token_config(roots, self.token_file.as_deref())? })
+            }
             (None, Some(host)) => Ok(host.join_config()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
                 "give --trust-bundle and --token-file, or run 'meshstore host add' on the server and then the printed command here",

@@ -147,6 +147,10 @@ pub(crate) struct Args {
     /// File with a join token, where there are no administrator's credentials
     #[arg(long, value_name = "FILE", requires = "trust_bundle")]
     token_file: Option<PathBuf>,
+    /// Program or shell command that prints an OIDC token, which a `RegistrationEntry` accepts; runs for each
+    /// certificate, with the default audience in `MESHSTORE_TRUST_DOMAIN`
+    #[arg(long, value_name = "COMMAND", requires = "trust_bundle", conflicts_with = "token_file")]
+    token_command: Option<String>,
     /// PEM file of the mesh's root certificates [default: ca.crt of the credentials]
     #[arg(long, value_name = "FILE")]
     trust_bundle: Option<PathBuf>,
@@ -323,6 +327,7 @@ impl Args {
             name: resolved.name,
             has_stable_name: self.name.is_some(),
             labels: resolved.labels,
+            token_command: self.token_command.clone(),
             workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
             namespace: self.namespace.clone(),
             cluster_domain: self.cluster_domain.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ca::{IssueError, IssuedRecord, Issuer, Rejection, RevocationTarget};
 use control::{CertificateLog, IssuedCertificate, Login, RevokeTarget, SharedCertificateLog};
 use tonic::Status;
-use types::SpiffeId;
+use types::{AttestedJwt, SpiffeId};
 
 /// The CA log of `issuer`.
 pub(super) fn of(issuer: Arc<Issuer>) -> SharedCertificateLog {
@@ -51,17 +51,26 @@ impl CertificateLog for IssuerCertificateLog {
     }
 
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status> {
-        Ok(self.0.record(serial).await.map_err(|error| status(&error))?.map(certificate))
+        let Some(record) = self.0.record(serial).await.map_err(|error| status(&error))? else { return Ok(None) };
+        let jwt = self.0.ca_log().attested_jwt(&record).map_err(|error| status(&error.into()))?;
+        Ok(Some(certificate(record, jwt)))
     }
 
     async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status> {
-        Ok(self.0.certificates_of_hosts().await.map_err(|error| status(&error))?.into_iter().map(certificate).collect())
+        let records = self.0.certificates_of_hosts().await.map_err(|error| status(&error))?;
+        Ok(records.into_iter().map(|record| certificate(record, None)).collect())
+    }
+
+    async fn of_jwts(&self) -> Result<Vec<IssuedCertificate>, Status> {
+        let records = self.0.certificates_of_jwts().await.map_err(|error| status(&error))?;
+        Ok(records.into_iter().map(|(record, jwt)| certificate(record, Some(jwt))).collect())
     }
 
     async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status> {
         let target = match target {
             RevokeTarget::Identity(id) => RevocationTarget::Identity(id),
             RevokeTarget::Serial(serial) => RevocationTarget::Serial(serial),
+            RevokeTarget::Serials(serials) => RevocationTarget::Serials(serials),
         };
         match self.0.revoke(target, reason, by).await {
             Ok(revoked) => Ok(Some(revoked.certificates)),
@@ -76,10 +85,11 @@ pub(super) fn login(record: &IssuedRecord) -> Option<Login> {
     serde_json::from_str(record.login()?).ok()
 }
 
-fn certificate(record: IssuedRecord) -> IssuedCertificate {
+fn certificate(record: IssuedRecord, jwt: Option<AttestedJwt>) -> IssuedCertificate {
     IssuedCertificate {
         host: record.host().cloned(),
         is_granted: record.granted_to().is_some(),
+        jwt,
         is_recorded: true,
         expires_at: record.not_after.to_wire(),
         serial: record.serial,

@@ -27,9 +27,9 @@ use tasks::{Supervisor, TaskGroup};
 use tls::{ClientAuth, ExpectedPeer};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
+use tonic::{Status, service::Routes};
 use tracing::{info, warn};
-use types::Revision;
+use types::{AttestedJwt, Revision, SpiffeId};
 
 use super::{
     ServerLimits, Settings, audit_log,
@@ -420,7 +420,7 @@ fn with_control_plane(
 ) -> Routes {
     let policy = registration_policy(control.registrations.clone());
     reflection::add(routes, reflection::CONTROL_PLANE_PORT)
-        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
+        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods, Arc::new(Jwts(control.jwts.clone()))))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
         .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
         .add_service(control.ads())
@@ -437,6 +437,19 @@ fn registration_policy(registrations: control::RegistrationAuthorizer) -> Regist
     let again = registrations.clone();
     RegistrationPolicy::new(move |proxy, identity, selectors| registrations.allowing(proxy, identity, selectors))
         .with_readiness(move || again.is_ready())
+}
+
+/// The control plane verifies OIDC tokens for the CA.
+struct Jwts(control::JwtAttestor);
+
+impl ca::JwtAttestor for Jwts {
+    fn check_issuer(&self, identity: &SpiffeId, token: &str) -> Result<(), Status> {
+        self.0.check_issuer(identity, token)
+    }
+
+    fn attest(&self, identity: &SpiffeId, token: &str) -> Result<AttestedJwt, Status> {
+        self.0.attest(identity, token)
+    }
 }
 
 fn cipher(signer: Arc<CaSigner>) -> Cipher {

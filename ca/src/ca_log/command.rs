@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use types::{Release, SpiffeId, TrustDomain, pod};
+use types::{AttestedJwt, Release, SpiffeId, TrustDomain, pod};
 
 use super::{CA_BYTES_MAX, TokenId, labels::Labels, leaf_index::LeafIndex};
 use crate::{
@@ -212,6 +212,8 @@ pub enum Caller {
     AttestedWorkload(AttestedWorkload),
     /// A Kubernetes pod, whose service account token the proposing member has had reviewed by the API server.
     Pod(AttestedPod),
+    /// A workload whose OIDC token the proposing member has verified against a registration entry.
+    Jwt(AttestedJwt),
     /// A person whom the proposing member has authenticated by single sign-on or by Kubernetes. The text describes the
     /// person and its access. The CA does not interpret it.
     Login(String),
@@ -253,6 +255,8 @@ impl CaLogCommand {
     /// The first release with this command. All members must run it before the command is proposed.
     pub fn since(&self) -> Release {
         match self {
+            Self::Issue(Issue { caller: Caller::Jwt(_), .. })
+            | Self::Revoke(Revoke { target: RevocationTarget::Serials(_), .. }) => Release::new(0, 5),
             Self::CaInit(_)
             | Self::PrepareCa(_)
             | Self::CreateCaCsr(_)
@@ -468,6 +472,9 @@ impl Caller {
             }
             Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
             Self::Login(description) => out.byte(8).text(description),
+            Self::Jwt(AttestedJwt { entry, issuer, subject, claims }) => {
+                out.byte(9).text(entry).text(issuer).text(subject).text(claims)
+            }
         };
     }
 
@@ -486,6 +493,12 @@ impl Caller {
             })),
             7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
             8 => Ok(Self::Login(input.text()?)),
+            9 => Ok(Self::Jwt(AttestedJwt {
+                entry: input.text()?,
+                issuer: input.text()?,
+                subject: input.text()?,
+                claims: input.text()?,
+            })),
             _ => Err(input.error()),
         }
     }
@@ -575,6 +588,8 @@ pub enum RevocationTarget {
     Identity(SpiffeId),
     /// The certificate with this serial number.
     Serial([u8; 16]),
+    /// The certificates with these serial numbers. The log can decode at most 256.
+    Serials(Vec<[u8; 16]>),
     /// The certificates of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
     Key([u8; 32]),
     /// The certificate that was issued for the join token with this ID, and those that have renewed it.
@@ -588,6 +603,7 @@ impl RevocationTarget {
             Self::Serial(serial) => out.byte(1).array(serial),
             Self::Key(hash) => out.byte(2).array(hash),
             Self::Token(id) => out.byte(3).array(id.bytes()),
+            Self::Serials(serials) => out.byte(4).list(serials, |out, serial| out.array(serial)),
         };
     }
 
@@ -597,6 +613,7 @@ impl RevocationTarget {
             1 => Self::Serial(input.array()?),
             2 => Self::Key(input.array()?),
             3 => Self::Token(TokenId::from_bytes(input.array()?)),
+            4 => Self::Serials(input.list(Reader::array)?),
             _ => return Err(input.error()),
         })
     }

@@ -73,8 +73,8 @@ impl CaLog {
             // No configuration can make a workload one of the cluster's own members or administrators.
             Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
             // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
-            Caller::Pod(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
-            Caller::AttestedWorkload(_) | Caller::Pod(_) => Ok(()),
+            Caller::Pod(_) | Caller::Jwt(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
+            Caller::AttestedWorkload(_) | Caller::Pod(_) | Caller::Jwt(_) => Ok(()),
             Caller::Token(hash) => match self.token(hash)? {
                 None => Err(Rejection::TokenUnknown),
                 Some(token) if token.used => Err(Rejection::TokenUsed),
@@ -114,7 +114,11 @@ impl CaLog {
             Caller::Login(description) => {
                 record.labels = [(IssuedRecord::LOGIN_LABEL.to_owned(), description.clone())].into();
             }
-            Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Internal | Caller::Administrator(_) => {}
+            Caller::AttestedWorkload(_)
+            | Caller::Jwt(_)
+            | Caller::Svid(_)
+            | Caller::Internal
+            | Caller::Administrator(_) => {}
         }
         self.put_lineage(batch, &issue.caller, &mut record)?;
         let leaf_index = position.leaf_index;

@@ -63,6 +63,7 @@ impl IssuedRecord {
 pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSet<LineageId>, CaLogError> {
     match target {
         RevocationTarget::Serial(serial) => Ok([lineage_id(serial)].into()),
+        RevocationTarget::Serials(serials) => Ok(serials.iter().map(lineage_id).collect()),
         RevocationTarget::Key(hash) => {
             // With a limit, an attacker could hide the first use of the key among many later ones.
             let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
@@ -84,7 +85,8 @@ impl Caller {
             | Self::Internal
             | Self::Administrator(_)
             | Self::Login(_)
-            | Self::Pod(_) => None,
+            | Self::Pod(_)
+            | Self::Jwt(_) => None,
         }
     }
 }
@@ -141,7 +143,7 @@ impl CaLog {
                 workload.proxy.host().is_some()
             }
             // Each certificate needs a fresh token, so a deleted pod or user gets no more.
-            Caller::Pod(_) | Caller::Login(_) => false,
+            Caller::Pod(_) | Caller::Jwt(_) | Caller::Login(_) => false,
             Caller::Administrator(_) => is_system(&record.spiffe_id),
             Caller::Token(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Internal => true,
         };

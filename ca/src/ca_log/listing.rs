@@ -3,6 +3,7 @@
 //! - One page reads a bounded number of rows, so that a filter with few matches does not block the server.
 
 use engine::Engine;
+use types::AttestedJwt;
 
 use super::{
     CaLogCommand, CaLogError, CaLogView, Caller, KEYSPACE, Revocation, RevocationTarget,
@@ -76,6 +77,14 @@ impl CaLogView {
         record.map(|record| with_caller(&engine, record)).transpose()
     }
 
+    /// The OIDC token by which a certificate was obtained, if it was.
+    ///
+    /// # Errors
+    /// [`CaLogError`] if the CA log cannot be read.
+    pub fn attested_jwt(&self, record: &IssuedRecord) -> Result<Option<AttestedJwt>, CaLogError> {
+        Ok(if let Some(Caller::Jwt(jwt)) = caller_of(&self.engine(), record)? { Some(jwt) } else { None })
+    }
+
     /// The certificates that have not expired by the CA log's time.
     ///
     /// # Errors
@@ -125,13 +134,14 @@ impl CaLogView {
     }
 }
 
-fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificate, CaLogError> {
+fn caller_of(engine: &Engine, record: &IssuedRecord) -> Result<Option<Caller>, CaLogError> {
     let entry = engine.get(KEYSPACE, &key::entry(record.leaf_index))?;
     let command = entry.as_deref().map(command_of).transpose()?;
-    let caller = command.and_then(|command| match command {
-        CaLogCommand::Issue(issue) => Some(issue.caller),
-        _ => None,
-    });
+    Ok(if let Some(CaLogCommand::Issue(issue)) = command { Some(issue.caller) } else { None })
+}
+
+fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<ListedCertificate, CaLogError> {
+    let caller = caller_of(engine, &record)?;
     let revocation = super::revocation::of(engine, &record.serial)?;
     Ok(ListedCertificate { record, caller, revocation })
 }

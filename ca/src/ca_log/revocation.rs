@@ -49,6 +49,7 @@ impl RevocationTarget {
         match self {
             Self::Identity(id) => record.spiffe_id == *id || record.delegators().iter().any(|one| one.spiffe_id == *id),
             Self::Serial(serial) => record.serial == *serial,
+            Self::Serials(serials) => serials.contains(&record.serial),
             Self::Key(hash) => record.spki_hash == *hash,
             Self::Token(id) => record.token == Some(*id),
         }
@@ -227,7 +228,7 @@ impl CaLog {
         let is_target = |hash: &[u8; 32], token: &Token| match target {
             RevocationTarget::Identity(id) => token.spiffe_id == *id,
             RevocationTarget::Token(id) => TokenId::of(hash) == *id,
-            RevocationTarget::Serial(_) | RevocationTarget::Key(_) => false,
+            RevocationTarget::Serial(_) | RevocationTarget::Serials(_) | RevocationTarget::Key(_) => false,
         };
         let mut unused = Vec::new();
         for_all(&self.rows, vec![key::TOKEN], key::TOKEN, |found| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::ca::{
     Attestation, DeleteJoinTokenRequest, DeleteJoinTokenResponse, IssueCertificateRequest, IssueCertificateResponse,
-    IssuedCertificate, JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
+    IssuedCertificate, JoinTokenInfo, JwtAttestation, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
     ListJoinTokensResponse, ProveRequest, ProveResponse, attestation::Kind,
 };
 use tonic::Status;
@@ -77,6 +77,11 @@ fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
         Caller::AttestedWorkload(workload) => Kind::RegistrationEntry(workload.entry.clone()),
         Caller::Pod(pod) => Kind::Pod(pod.name.clone()),
+        Caller::Jwt(jwt) => Kind::Jwt(JwtAttestation {
+            registration_entry: jwt.entry.clone(),
+            issuer: jwt.issuer.clone(),
+            subject: jwt.subject.clone(),
+        }),
         Caller::Login(_) => Kind::Login(true),
         Caller::Internal if is_server(id) => Kind::Server(true),
         Caller::Internal => Kind::Administrator(String::new()),

@@ -37,7 +37,10 @@ impl Drop for TestServer {
 
 impl TestServer {
     async fn start() -> Self {
-        let setup = TestCa::new();
+        Self::of(TestCa::new()).await
+    }
+
+    async fn of(setup: TestCa) -> Self {
         let day = Duration::from_hours(24);
         let own = setup.issuer.issue_internal(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
@@ -51,7 +54,12 @@ impl TestServer {
         let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, Limits::default()).await.unwrap();
         let addr = incoming.local_addr().unwrap();
         let services = Server::builder()
-            .add_service(certificate_service(setup.issuer.clone(), policy(), Some(Arc::new(FakePodAttestor))))
+            .add_service(certificate_service(
+                setup.issuer.clone(),
+                policy(),
+                Some(Arc::new(FakePodAttestor)),
+                Arc::new(FakeJwtAttestor),
+            ))
             .add_service(jwt_svid_service(setup.issuer.clone(), policy()))
             .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
         let task = tokio::spawn(services.serve_with_incoming(incoming));
@@ -109,6 +117,26 @@ impl PodAttestor for FakePodAttestor {
     }
 }
 
+/// Accepts each token of the issuer `known`, for any identity.
+struct FakeJwtAttestor;
+
+impl JwtAttestor for FakeJwtAttestor {
+    fn check_issuer(&self, _: &SpiffeId, token: &str) -> Result<(), Status> {
+        if token == jwt("known") { Ok(()) } else { Err(Status::unauthenticated("unknown issuer")) }
+    }
+
+    fn attest(&self, _: &SpiffeId, _: &str) -> Result<AttestedJwt, Status> {
+        Ok(AttestedJwt { entry: "vms".into(), issuer: "known".into(), subject: "vm".into(), claims: "{}".into() })
+    }
+}
+
+/// A token of this issuer, without a valid signature.
+fn jwt(issuer: &str) -> String {
+    use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+    let parts = [r#"{"alg":"ES256"}"#.to_owned(), format!(r#"{{"iss":"{issuer}","aud":"mesh"}}"#), "a".to_owned()];
+    parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".")
+}
+
 fn for_reviews() -> CreateJoinTokenRequest {
     let namespace = "default".into();
     let service_account = "reviews".into();
@@ -126,6 +154,40 @@ fn certificate_request(csr: String, token: Option<&str>) -> Request<IstioCertifi
 fn svid(chain: &[String], key: &KeyPair) -> Svid {
     let presented = chain[..chain.len() - 1].concat();
     Svid::from_pem(presented.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+}
+
+/// A request for this identity, with the token of `issuer`.
+fn jwt_request(key: &KeyPair, identity: &SpiffeId, issuer: &str) -> Request<IstioCertificateRequest> {
+    let mut params = CertificateParams::default();
+    params.subject_alt_names.push(rcgen::SanType::URI(identity.to_string().as_str().try_into().unwrap()));
+    certificate_request(csr_of(key, &params), Some(&jwt(issuer)))
+}
+
+#[tokio::test]
+async fn an_oidc_token_is_recorded_gets_no_reserved_identity_and_is_needed_for_each_certificate() {
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
+    let chain = server.create_certificate(jwt_request(&key, &id("shop", "web"), "known"), None).await.unwrap();
+    let recorded = server.setup.issuer.certificates_of_jwts().await.unwrap();
+    assert!(matches!(&recorded[..], [(_, jwt)] if jwt.entry == "vms" && jwt.subject == "vm"), "{recorded:?}");
+    let renewal = server.create_certificate(certificate_request(csr(), None), Some(svid(&chain, &key))).await;
+    assert_eq!(renewal.unwrap_err().code(), Code::PermissionDenied);
+    let foreign = SpiffeId::parse("spiffe://other/ns/shop/sa/web").unwrap();
+    for reserved in [SpiffeId::admin(trust_domain()), id(types::HOSTS_NAMESPACE, "vm"), foreign] {
+        assert!(server.create_certificate(jwt_request(&key, &reserved, "known"), None).await.is_err(), "{reserved}");
+    }
+}
+
+#[tokio::test]
+async fn the_tokens_of_unknown_issuers_reach_no_token_review_and_use_up_no_limit() {
+    let server =
+        TestServer::of(TestCa::with(crate::Limits { certificates_per_minute: 2, ..crate::Limits::default() })).await;
+    let key = KeyPair::generate().unwrap();
+    for _ in 0..4 {
+        let refused = server.create_certificate(jwt_request(&key, &id("shop", "web"), "other"), None).await;
+        assert_eq!(refused.unwrap_err().message(), "unknown issuer");
+    }
+    server.create_certificate(jwt_request(&key, &id("shop", "web"), "known"), None).await.unwrap();
 }
 
 #[tokio::test]
@@ -233,7 +295,12 @@ async fn an_unauthenticated_caller_is_rejected() {
 #[tokio::test]
 async fn an_expired_certificate_is_not_renewed_on_an_established_connection() {
     let setup = TestCa::new();
-    let service = CertificateService { issuer: setup.issuer.clone(), policy: policy(), pods: None };
+    let service = CertificateService {
+        issuer: setup.issuer.clone(),
+        policy: policy(),
+        pods: None,
+        jwts: Arc::new(FakeJwtAttestor),
+    };
     let renew = async |not_after| {
         let peer = PeerInfo {
             spiffe_id: Some(id("default", "a")),

@@ -1,8 +1,8 @@
-//! Certificates for workloads that a proxy or Kubernetes has attested.
+//! Certificates for workloads that a proxy, Kubernetes or the issuer of an OIDC token has attested.
 
 use std::{net::IpAddr, time::Duration};
 
-use types::SpiffeId;
+use types::{AttestedJwt, SpiffeId};
 
 use super::{Certificate, IssueError, Issuer};
 use crate::ca_log::{AttestedPod, AttestedWorkload, Caller};
@@ -24,8 +24,8 @@ impl Issuer {
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }
 
-    /// Applies the rate limit of this address to a service account token, before its `TokenReview`.
-    pub(crate) fn rate_limit_pod_token(&self, from: IpAddr) -> Result<(), IssueError> {
+    /// Applies the rate limit of this address to a JWT, before the work of verifying it.
+    pub(crate) fn rate_limit_jwt(&self, from: IpAddr) -> Result<(), IssueError> {
         self.rate_limits.check_token(from)
     }
 
@@ -41,5 +41,19 @@ impl Issuer {
         self.rate_limits.check_renewal(&identity, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::Pod(pod), identity, csr, ttl).await
+    }
+
+    /// Issues a certificate to a workload whose OIDC token was verified. `csr`: PEM; `ttl`: the longest allowed if
+    /// `None`.
+    pub(crate) async fn issue_to_jwt(
+        &self,
+        identity: SpiffeId,
+        jwt: AttestedJwt,
+        csr: String,
+        ttl: Option<Duration>,
+    ) -> Result<Certificate, IssueError> {
+        self.rate_limits.check_subject(&identity, &jwt, self.ttl_for(&identity, ttl))?;
+        let _permit = self.acquire_permit()?;
+        self.sign_csr(Caller::Jwt(jwt), identity, csr, ttl).await
     }
 }

@@ -176,6 +176,12 @@ fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time
         Some(Kind::JoinToken(id)) => format!("join token {id}"),
         Some(Kind::Certificate(serial)) if !serial.is_empty() => format!("renewal of {serial}"),
         Some(Kind::Administrator(by)) if !by.is_empty() => format!("administrator {by}"),
+        Some(Kind::Jwt(jwt)) => format!(
+            "OIDC token of {} for {}, by the registration entry {}",
+            types::printable(&jwt.issuer),
+            types::printable(&jwt.subject),
+            jwt.registration_entry
+        ),
         _ => text::attestation(one.attestation.as_ref()),
     };
     let proof = match &details.proof {

@@ -50,6 +50,7 @@ pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
         Some(Kind::Server(_)) => "server itself".to_owned(),
         Some(Kind::RegistrationEntry(entry)) => format!("registration entry {entry}"),
         Some(Kind::Pod(pod)) => format!("pod {pod}"),
+        Some(Kind::Jwt(jwt)) => format!("OIDC token by {}", jwt.registration_entry),
         Some(Kind::Login(_)) => "login".to_owned(),
     }
 }
@@ -87,6 +88,12 @@ enum AttestationDocument<'a> {
     Server(bool),
     RegistrationEntry(&'a str),
     Pod(&'a str),
+    #[serde(rename_all = "camelCase")]
+    Jwt {
+        registration_entry: &'a str,
+        issuer: &'a str,
+        subject: &'a str,
+    },
     Login(bool),
 }
 
@@ -99,6 +106,11 @@ pub(super) fn document<'a>(one: &'a IssuedCertificate, proxies: &'a ProxiesByCer
             Kind::Server(_) => AttestationDocument::Server(true),
             Kind::RegistrationEntry(entry) => AttestationDocument::RegistrationEntry(entry),
             Kind::Pod(pod) => AttestationDocument::Pod(pod),
+            Kind::Jwt(jwt) => AttestationDocument::Jwt {
+                registration_entry: &jwt.registration_entry,
+                issuer: &jwt.issuer,
+                subject: &jwt.subject,
+            },
             Kind::Login(_) => AttestationDocument::Login(true),
         });
     CertificateDocument {

@@ -6,6 +6,7 @@
 
 pub mod access;
 mod address_limits;
+mod attested_jwt;
 mod bug;
 #[cfg(feature = "full")]
 mod date;
@@ -40,6 +41,7 @@ mod timeouts;
 pub mod virtual_ip;
 
 pub use address_limits::{AddressLimits, effective_address, special_address_kind};
+pub use attested_jwt::AttestedJwt;
 pub use bug::Bug;
 #[cfg(feature = "full")]
 pub use date::rfc3339;

@@ -53,13 +53,13 @@ pub use lookup::{CalledInstance, ServiceHost};
 pub use mesh::{
     Changes, ClustersetService, Collection, InstanceNameChanges, Mesh, Peer, ReadSet, ResolvedEntry, Snapshot,
     acme::{AcmeRequest, acme_requests},
-    agents::affected_agents,
+    agents::{affected_agents, have_entries_changed},
     complete_entry, east_west_gateway,
     east_west_gateway::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT},
     gateway_api::CONTROLLER as GATEWAY_CONTROLLER,
     gateway_deployments::{DeployedGateway, deployed_gateways, is_served},
     grant_of, host_grant_name, ingress, istio_namespaces, missing_secrets, namespace_trust,
-    policies::jwks_urls,
+    policies::{entry_jwks_urls, jwks_urls},
     probe_of, recording, referenced_objects, registration_entries_for, store_service,
     telemetry::TelemetrySettings,
 };

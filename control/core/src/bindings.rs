@@ -3,7 +3,8 @@
 //! - Labels decide which workload gets a Service's requests, a gateway's routes and a Secret. So a workload has only
 //!   those that an administrator has bound to it, `app=SERVICE_ACCOUNT`, and the
 //!   [self-assignable ones](is_self_assignable_label).
-//! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
+//! - A join token binds labels that the workload must have. A `HostGrant` or a `RegistrationEntry` binds labels that
+//!   it may have.
 //! - A Kubernetes pod claims nothing. It has the labels that the API server has for it.
 //! - A gateway gets Secrets and plaintext traffic.
 //!   So it needs one of the [`GATEWAY_LABELS`] bound, or the east-west gateway's service account.
@@ -16,6 +17,7 @@ use resources::{
     kinds::{
         GATEWAY_LABELS,
         host_grant::HostGrant,
+        registration_entry::RegistrationEntry,
         workload_entry::{GATEWAY_TLS_MODE, WorkloadEntry, is_internal_label, is_self_assignable_label},
     },
 };
@@ -44,6 +46,7 @@ pub(crate) async fn certificate_of(
         labels: Labels::new(),
         host: None,
         is_granted: false,
+        jwt: None,
         is_recorded: false,
     })))
 }
@@ -66,14 +69,23 @@ pub(crate) fn check_claims(
         }
         return Ok(());
     }
-    let mut claim =
-        LabelClaim { namespace: namespace.as_str(), service_account: service_account.as_str(), labels, grant: None };
+    let mut claim = LabelClaim {
+        namespace: namespace.as_str(),
+        service_account: service_account.as_str(),
+        labels,
+        binder: Binder::Token,
+    };
     if let Some(host) = certificate.host_name().filter(|_| certificate.is_granted) {
         // Not `PermissionDenied`, after which the proxy would exit: this member may not have the grant yet.
         let grant = grant_of(snapshot, host, claim.namespace, claim.service_account).ok_or_else(|| {
             Status::failed_precondition(format!("no HostGrant lets the host {host} run {namespace}/{service_account}"))
         })?;
-        claim.grant = Some((host, grant));
+        claim.binder = Binder::Host(host, grant);
+    }
+    if let Some(id) = certificate.entry() {
+        let entry = snapshot.get(&id).and_then(|stored| stored.spec::<RegistrationEntry>());
+        let entry = entry.ok_or_else(|| Status::failed_precondition(format!("there is no {id}")))?;
+        claim.binder = Binder::Entry(id, entry);
     }
     claim.check(&certificate.labels, is_router).map_err(|reason| {
         if certificate.is_recorded {
@@ -107,13 +119,21 @@ struct LabelClaim<'a> {
     namespace: &'a str,
     service_account: &'a str,
     labels: &'a Labels,
-    /// Its host, and the grant that covers it.
-    grant: Option<(&'a str, &'a HostGrant)>,
+    binder: Binder<'a>,
+}
+
+/// What binds labels to a workload.
+enum Binder<'a> {
+    Token,
+    /// The name of its host, and the grant that covers it.
+    Host(&'a str, &'a HostGrant),
+    /// The entry that has accepted its OIDC token.
+    Entry(Id, &'a RegistrationEntry),
 }
 
 impl LabelClaim<'_> {
     fn check(&self, token_labels: &Labels, is_router: bool) -> Result<(), String> {
-        let Self { namespace, service_account, labels, grant } = *self;
+        let Self { namespace, service_account, labels, .. } = *self;
         let restricted: Labels = labels
             .iter()
             .filter(|(key, value)| !(is_self_assignable_label(key) || *key == "app" && *value == service_account))
@@ -125,7 +145,11 @@ impl LabelClaim<'_> {
                 self.hint(&restricted)
             ));
         }
-        let bound = grant.map_or(token_labels, |(_, grant)| &grant.labels);
+        let bound = match self.binder {
+            Binder::Token => token_labels,
+            Binder::Host(_, grant) => &grant.labels,
+            Binder::Entry(_, entry) => &entry.labels,
+        };
         if let Some((key, value)) = restricted.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
             let hint = self.hint(&restricted);
             return Err(format!(
@@ -148,19 +172,19 @@ impl LabelClaim<'_> {
 
     /// The command that binds `wanted`.
     fn hint(&self, wanted: &Labels) -> String {
-        let Self { namespace, service_account, grant, .. } = self;
-        let Some((host, grant)) = grant else {
-            return format!(
+        let Self { namespace, service_account, binder, .. } = self;
+        match binder {
+            Binder::Token => format!(
                 "start it with an empty --state-dir and the token of 'meshstore cluster token create {namespace}/{service_account}{}'",
                 labels_flag(wanted)
-            );
-        };
-        let all = grant.labels.clone().into_iter().chain(wanted.clone()).collect();
-        format!(
-            "run 'meshstore host add {host} --namespace {namespace} --service-accounts \"{}\"{} --replace'; the host need not join again",
-            grant.service_accounts.join(","),
-            labels_flag(&all)
-        )
+            ),
+            Binder::Host(host, grant) => format!(
+                "run 'meshstore host add {host} --namespace {namespace} --service-accounts \"{}\"{} --replace'; the host need not join again",
+                grant.service_accounts.join(","),
+                labels_flag(&grant.labels.clone().into_iter().chain(wanted.clone()).collect())
+            ),
+            Binder::Entry(id, _) => format!("add that label to spec.labels of the {id}"),
+        }
     }
 }
 
@@ -189,6 +213,7 @@ mod tests {
                 labels: Labels::new(),
                 host: None,
                 is_granted: false,
+                jwt: None,
                 is_recorded,
             };
             let checked =
@@ -212,8 +237,12 @@ mod tests {
             ("", "istio=ingressgateway", true, Some("--labels istio=ingressgateway")),
             ("istio=ingressgateway", "istio=ingressgateway", true, None),
         ] {
-            let claim =
-                LabelClaim { namespace: "default", service_account: "blog", labels: &labels(claimed), grant: None };
+            let claim = LabelClaim {
+                namespace: "default",
+                service_account: "blog",
+                labels: &labels(claimed),
+                binder: Binder::Token,
+            };
             match (claim.check(&labels(bound), is_router), expected_error) {
                 (Ok(()), None) => {}
                 (Err(text), Some(expected)) if text.contains(expected) => {}

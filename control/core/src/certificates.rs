@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
+use resources::{Id, Kind};
 use tonic::Status;
-use types::SpiffeId;
+use types::{AttestedJwt, SpiffeId};
 
 use crate::login::Login;
 
@@ -22,6 +23,8 @@ pub struct IssuedCertificate {
     pub host: Option<SpiffeId>,
     /// Whether the host obtained it by a `HostGrant`.
     pub is_granted: bool,
+    /// The OIDC token by which it was obtained.
+    pub jwt: Option<AttestedJwt>,
     /// Whether the CA log has it. One that was restored from a backup lacks later certificates.
     pub is_recorded: bool,
 }
@@ -30,6 +33,12 @@ impl IssuedCertificate {
     /// Whether a Kubernetes pod has obtained it by its service account token.
     pub(crate) fn is_of_pod(&self) -> bool {
         self.labels.contains_key(types::pod::UID_LABEL)
+    }
+
+    /// The `RegistrationEntry` that has accepted its OIDC token.
+    pub(crate) fn entry(&self) -> Option<Id> {
+        let (namespace, _) = self.spiffe_id.service_account()?;
+        Some(Id::new(Kind::RegistrationEntry, namespace.as_str(), &self.jwt.as_ref()?.entry))
     }
 
     pub(crate) fn host_name(&self) -> Option<&str> {
@@ -44,6 +53,8 @@ pub enum RevokeTarget {
     Identity(SpiffeId),
     /// The one with this serial number.
     Serial([u8; 16]),
+    /// Those with these serial numbers, of which there are at most 256.
+    Serials(Vec<[u8; 16]>),
 }
 
 /// The CA log.
@@ -76,6 +87,9 @@ pub trait CertificateLog: Debug + Send + Sync {
 
     /// The valid certificates of hosts, and those that descend from them. Reads the whole CA log.
     async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status>;
+
+    /// The valid certificates that were obtained by OIDC tokens. Reads the whole CA log.
+    async fn of_jwts(&self) -> Result<Vec<IssuedCertificate>, Status>;
 
     /// Revokes certificates at the request of `by`. Returns how many were valid; `None` if there was nothing to revoke.
     async fn revoke(&self, target: RevokeTarget, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status>;

@@ -1,4 +1,4 @@
-//! Fetches the JWKS of the issuers that `RequestAuthentication` policies name by URL.
+//! Fetches the JWKS of the issuers that `RequestAuthentication` policies and registration entries name by URL.
 //!
 //! Owns: the keys in the store under [`KEY_PREFIX`], each named by its URL.
 //! In:   the configuration, and the issuers' HTTP responses.
@@ -7,6 +7,7 @@
 //! - Only one member fetches, once for the whole mesh. Its writes are fenced.
 //! - A URL cannot reach the server's own host, or a cloud's metadata service. An editor's URL cannot reach a private
 //!   address either, unless its `EditorGrant` lists the host.
+//! - No token causes a fetch, so unauthenticated callers cannot make the servers send requests.
 //! - If a fetch fails, the issuer's last JWKS stays in use. An issuer that publishes no usable key has withdrawn its
 //!   keys.
 
@@ -19,7 +20,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Op, Tenure};
-use compiler::{CompiledMesh, Mesh, Snapshot, jwks_urls};
+use compiler::{CompiledMesh, Mesh, Snapshot, entry_jwks_urls, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::{jwks_name, request_authentication::JwksError};
 use tasks::Backoff;
@@ -39,6 +40,9 @@ pub const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The initial backoff for an issuer that fails.
 const RETRY: Duration = Duration::from_secs(4);
+/// The longest time between two fetches for a `RegistrationEntry`. A workload cannot join while the key that has signed
+/// its token is unknown, and some issuers sign with a new key as soon as they publish it.
+const ENTRY_REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The leader election lock of the member that fetches, and its TTL.
 const LOCK: &str = "/mesh/jwks-member";
 const LOCK_TTL: Duration = Duration::from_secs(3);
@@ -97,6 +101,9 @@ async fn refresh(
             client.write_fenced(fence, vec![Op::delete(format!("{KEY_PREFIX}{name}"))]).await?;
         }
         let now = Instant::now();
+        for url in entry_jwks_urls(&snapshot) {
+            known.entry(url).and_modify(|schedule| schedule.at = schedule.at.min(now + ENTRY_REFRESH_INTERVAL));
+        }
         let due: Vec<_> = urls.into_iter().filter(|(url, _)| known.get(url).is_none_or(|due| due.at <= now)).collect();
         let fetch = |(url, private_hosts): (String, Option<Vec<String>>)| async move {
             (fetcher.keys(&url, private_hosts.as_deref()).await, url)

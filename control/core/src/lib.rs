@@ -31,6 +31,7 @@ mod grpc_stream;
 mod history;
 mod hosts;
 mod jwks;
+mod jwt_attestor;
 mod login;
 mod metrics;
 mod peer;
@@ -71,6 +72,7 @@ use federation::FederationWatch;
 pub use history::{Attribution, History};
 pub use hosts::Hosts;
 pub use jwks::KEY_PREFIX as JWKS_PREFIX;
+pub use jwt_attestor::JwtAttestor;
 pub use login::{Login, LoginSource, Namespaces};
 pub use metrics::Metrics;
 pub use peer::{Caller, caller, require_role};
@@ -140,7 +142,8 @@ types::limits! {
         /// Maximum number of log lines per hour about the proxies of one service account or joined host. Further lines
         /// are suppressed.
         pub account_log_lines_max: u64 = 10_000,
-        /// How often the control plane fetches the JWKS of each JWT issuer again.
+        /// How often the control plane fetches the JWKS of each JWT issuer again. For a `RegistrationEntry`, it
+        /// does so at least each minute.
         pub jwks_refresh_interval: Duration = Duration::from_mins(20),
         /// Timeout for fetching a JWKS, including OIDC discovery.
         pub jwks_fetch_timeout: Duration = Duration::from_secs(5),
@@ -203,6 +206,8 @@ pub struct Control {
     pub directory: Directory,
     /// Decides which identities proxies may issue to workloads on their hosts.
     pub registrations: RegistrationAuthorizer,
+    /// Verifies the OIDC tokens of joining workloads.
+    pub jwts: JwtAttestor,
     /// Descriptions of the services, for the dashboard.
     pub description: MeshDescription,
     /// The other clusters of the federation, and what is shared with them.
@@ -267,6 +272,7 @@ impl Control {
         let log = LogLimiter::new(&limits);
         let control = Self {
             registrations: RegistrationAuthorizer(compiled.clone()),
+            jwts: JwtAttestor(compiled.clone()),
             description: MeshDescription::new(move || newest.borrow().clone()),
             federation: FederationWatch(compiled.clone()),
             connected: ConnectedProxies::new(registry.clone(), compiled.clone()),

@@ -103,7 +103,7 @@ impl Config {
     }
 
     /// Checks a workload's labels, and returns the configuration that allows them. A proxy exits when it is denied, so
-    /// a denial must not come from an outdated `HostGrant`.
+    /// a denial must not come from an outdated `HostGrant` or `RegistrationEntry`.
     async fn check_labels(
         &self,
         certificate: &IssuedCertificate,
@@ -111,7 +111,9 @@ impl Config {
     ) -> Result<Arc<CompiledMesh>, Status> {
         let compiled = self.newest().await?;
         match check_claims(certificate, &compiled.snapshot, labels, false) {
-            Err(status) if status.code() == Code::PermissionDenied && certificate.is_granted => {
+            Err(status)
+                if status.code() == Code::PermissionDenied && (certificate.is_granted || certificate.jwt.is_some()) =>
+            {
                 let compiled = self.store.caught_up().await;
                 let compiled = compiled.ok_or_else(|| Status::unavailable("this member lags behind the cluster"))?;
                 check_claims(certificate, &compiled.snapshot, labels, false).map(|()| compiled)

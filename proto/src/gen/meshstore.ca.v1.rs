@@ -221,7 +221,7 @@ pub struct ListIssuedRequest {
 /// How the caller was attested.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attestation {
-    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<attestation::Kind>,
 }
 /// Nested message and enum types in `Attestation`.
@@ -249,7 +249,23 @@ pub mod attestation {
         /// By single sign-on, or by Kubernetes' RBAC. A label describes the person and its access.
         #[prost(bool, tag = "7")]
         Login(bool),
+        /// By an OIDC token.
+        #[prost(message, tag = "8")]
+        Jwt(super::JwtAttestation),
     }
+}
+/// The OIDC token by which a workload has obtained its certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JwtAttestation {
+    /// The name of the entry that has accepted the token, in the namespace of the identity.
+    #[prost(string, tag = "1")]
+    pub registration_entry: ::prost::alloc::string::String,
+    /// The token's claim `iss`.
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The token's claim `sub`.
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IssuedCertificate {

@@ -10,7 +10,8 @@
 //!   credentials, else a new token of the [`TokenSource`](crate::TokenSource), else an unused token. With none left,
 //!   the proxy exits.
 //! - A certificate that has expired together with its CA is renewed by its key, as soon as the mesh has another CA.
-//! - In a pod, each attempt sends the service account token instead, which the kubelet keeps fresh.
+//! - In a pod, each attempt sends the service account token instead, which the kubelet keeps fresh. With a token
+//!   command, each attempt sends the OIDC token that it prints.
 //! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
@@ -31,7 +32,7 @@ use std::{
 };
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
-use tasks::Backoff;
+use tasks::{Backoff, CommandError};
 use tls::{Credentials, CredentialsError, Svid, TrustBundle, Validity};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
@@ -157,6 +158,12 @@ pub enum IdentityError {
     /// The projected volume has no token.
     #[error("cannot read the pod's service account token: {0}")]
     PodToken(#[source] io::Error),
+    /// The token command has failed.
+    #[error("--token-command has failed: {0}")]
+    TokenCommand(#[source] CommandError),
+    /// The token command has printed something else than one JWT.
+    #[error("--token-command must print one JWT and nothing else, such as no JSON around it")]
+    NoJwt,
     /// The node agent is down, or the CA has refused its request.
     #[error("cannot get a certificate through the node agent: {0}")]
     NodeAgent(#[source] io::Error),
@@ -181,6 +188,9 @@ impl IdentityError {
     fn is_permanent(&self) -> bool {
         match self {
             Self::Rejected(status) => matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied),
+            Self::TokenCommand(CommandError::Io(error)) => {
+                matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
+            }
             Self::NoToken { .. }
             | Self::TokenRejected { .. }
             | Self::HostExpired
@@ -301,8 +311,8 @@ impl Identity {
                 }
                 () = self.until(Credentials::is_ca_removed) => {}
                 () = schedule.due() => {}
-                // Only the certificate's record tells the control plane which pod this is.
-                () = servers.certificate_unrecorded(), if self.config.is_in_pod() => {}
+                // Only the certificate's record tells the control plane which pod or which entry this is.
+                () = servers.certificate_unrecorded(), if self.config.attests_each_time() => {}
                 root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, counters).await {
@@ -350,11 +360,13 @@ impl Identity {
 
     /// Rotates the revoked certificate. That takes a new join token.
     async fn replace_revoked(&self, servers: &Servers, counters: &IssuanceCounters) -> Result<(), IdentityError> {
-        tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
+        if !self.config.attests_each_time() {
+            tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
+        }
         // The control plane rejects a connection that presents it.
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
-        if self.config.host.is_some() || self.config.token_source.is_some() || self.config.is_in_pod() {
+        if self.config.host.is_some() || self.config.token_source.is_some() || self.config.attests_each_time() {
             // Each would get another certificate immediately, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
@@ -377,7 +389,7 @@ impl Identity {
         loop {
             let can_renew =
                 self.credentials.svid().is_some_and(|svid| !has_expired(&svid)) && !self.credentials.is_ca_removed();
-            let issued = if can_renew && !self.config.is_in_pod() {
+            let issued = if can_renew && !self.config.attests_each_time() {
                 request(servers, &self.id(), key, Attestation::Certificate).await
             } else {
                 self.reattest(servers, key).await
@@ -416,7 +428,7 @@ impl Identity {
 
     /// Requests a certificate without a valid one, with the best other credential.
     async fn reattest(&self, servers: &Servers, key: &KeyPair) -> Result<IssuedCertificate, IdentityError> {
-        if !self.config.is_in_pod()
+        if !self.config.attests_each_time()
             && let Some(issued) = self.renew_after_ca_expiry().await?
         {
             return Ok(issued);
@@ -444,6 +456,10 @@ impl Identity {
         let (servers, _) = presenting(None)?;
         if let Some(file) = &self.config.pod_token {
             let token = JoinToken::from_file(file).map_err(IdentityError::PodToken)?;
+            return request(&servers, &id, key, Attestation::Token(&token)).await;
+        }
+        if let Some(command) = &self.config.token_command {
+            let token = request::token_of_command(command, id.trust_domain()).await?;
             return request(&servers, &id, key, Attestation::Token(&token)).await;
         }
         if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {

@@ -232,6 +232,8 @@ pub struct Config {
     pub host_dir: Option<PathBuf>,
     /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,
+    /// A command that prints an OIDC token, which authenticates each CSR. Default none.
+    pub token_command: Option<String>,
     /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does
     /// not register, since the control plane reads pods from the API server. Default none.
     pub pod_token: Option<PathBuf>,
@@ -327,6 +329,7 @@ impl Default for Config {
             host: None,
             host_dir: None,
             token_source: None,
+            token_command: None,
             pod_token: None,
             node_agent: None,
             last_error: Arc::default(),
@@ -392,6 +395,11 @@ impl Config {
     /// Whether the proxy runs in a Kubernetes pod.
     pub fn is_in_pod(&self) -> bool {
         self.pod_token.is_some() || self.node_agent.is_some()
+    }
+
+    /// Whether each certificate needs a token, because a certificate of this proxy cannot renew itself.
+    pub(crate) fn attests_each_time(&self) -> bool {
+        self.is_in_pod() || self.token_command.is_some()
     }
 
     /// Whether the proxy accepts inbound connections.

@@ -236,7 +236,7 @@ tokens() {
   attest() { timeout -s KILL 15 "${proxy[@]}" "$(mktemp -d -p "$WORK")"; }
 
   token plain another.example
-  check "$rejected" attest
+  check "the token is refused" attest
 
   token plain meshstore.io
   claims=$(cut -d. -f1,2 "$WORK/token")

@@ -24,6 +24,13 @@ pub fn affected_agents(before: &Mesh, after: &Mesh) -> Option<BTreeSet<String>> 
     Some(namespaces)
 }
 
+/// Whether a `RegistrationEntry` may have changed in any of the steps from `before` to `after`. Unlike a comparison of
+/// both, this also finds an entry that was created and deleted in between.
+pub fn have_entries_changed(before: &Mesh, after: &Mesh) -> bool {
+    let changes = after.changes.since(before.changes.generation());
+    changes.is_none_or(|changes| changes.parts.contains(&Read::Kind(Kind::RegistrationEntry)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use resources::kinds::registration_entry::RegistrationEntry;
 use resources::{
     Id, Kind, ROOT_NAMESPACE, StoredResource,
     kinds::editor_grant::EditorGrant,
@@ -104,7 +105,13 @@ pub fn jwks_urls(Mesh { snapshot, quota, .. }: &Mesh) -> BTreeMap<String, Option
             }
         }
     }
+    urls.extend(entry_jwks_urls(snapshot).map(|url| (url, None)));
     urls
+}
+
+/// The URLs of the JWKS that verify the tokens of joining workloads. Only administrators write those entries.
+pub fn entry_jwks_urls(snapshot: &Snapshot) -> impl Iterator<Item = String> {
+    snapshot.all::<RegistrationEntry>().filter_map(|(_, entry)| entry.jwt.as_ref()?.jwks_url())
 }
 
 /// The rules for a workload of `namespace` with these labels, each with its policy and its index there.

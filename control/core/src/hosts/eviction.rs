@@ -1,17 +1,23 @@
-//! Evicts the workloads, and revokes the certificates, that a revocation or a changed `HostGrant` no longer allows.
+//! Evicts the workloads, and revokes the certificates, that a revocation, a changed `HostGrant` or a changed
+//! `RegistrationEntry` no longer allows.
 //!
 //! - The registration of a revoked certificate or of a drained host is removed immediately, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
+//! - The certificate for an OIDC token is revoked if its entry would no longer accept that token's claims.
 //! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the CA
 //!   log themselves, because the compiled configuration may be behind.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use client::{ClientError, Code};
-use compiler::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot, have_entries_changed};
 use resources::{
     Id, Kind, Record, Resource, Typed,
-    kinds::{host_grant::HostGrant, workload_entry::WorkloadEntry},
+    kinds::{host_grant::HostGrant, registration_entry::RegistrationEntry, workload_entry::WorkloadEntry},
 };
 use tokio::{sync::watch, time::sleep};
 use tonic::Status;
@@ -20,7 +26,8 @@ use types::SpiffeId;
 
 use super::Hosts;
 use crate::{
-    certificates::RevokeTarget,
+    certificates::{IssuedCertificate, RevokeTarget},
+    jwt_attestor::still_allows,
     status::status,
     trust_bundle::TrustBundleSecret,
     workloads::{HOST, serial_of},
@@ -28,6 +35,8 @@ use crate::{
 
 /// The delay before a step is retried: after a failure, and for a request that was in flight during a change.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The most serial numbers that one revocation may name. Each revocation sends a new CRL to all proxies.
+const SERIALS_MAX: usize = 256;
 
 impl Hosts {
     /// Watches revocations and grants. Runs until it is dropped.
@@ -45,12 +54,13 @@ impl Hosts {
         loop {
             let current = compiled.borrow_and_update().clone();
             if let Some(current) = &current {
-                let changed =
-                    known.replace(current.clone()).map(|known| changed_hosts(&known.snapshot, &current.snapshot));
-                if let Some(changed) = changed.filter(|changed| !changed.is_empty()) {
-                    unchecked.extend(changed);
-                    searches = 2;
-                    passes = 2;
+                if let Some(known) = known.replace(current.clone()) {
+                    let changed = changed_hosts(&known.snapshot, &current.snapshot);
+                    if !changed.is_empty() || have_entries_changed(&known, current) {
+                        unchecked.extend(changed);
+                        searches = 2;
+                        passes = 2;
+                    }
                 }
                 if passes > 0 {
                     let outcome = self.pass(&current.snapshot, (searches > 0).then_some(&unchecked)).await;
@@ -78,6 +88,7 @@ impl Hosts {
         self.evict(snapshot).await?;
         if let Some(changed) = unchecked {
             self.revoke_ungranted(changed).await?;
+            self.revoke_unaccepted().await?;
         }
         Ok(())
     }
@@ -127,6 +138,33 @@ impl Hosts {
             if !grants.iter().any(|grant| may_cover(grant, host, &certificate.spiffe_id)) {
                 let reason = format!("no HostGrant lets the host {host} run it");
                 self.ca_log.revoke(RevokeTarget::Serial(certificate.serial), reason, &server).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes the certificates whose OIDC tokens their entry would no longer accept.
+    async fn revoke_unaccepted(&self) -> Result<(), Status> {
+        let mut by_entry = BTreeMap::<Id, Vec<IssuedCertificate>>::new();
+        for certificate in self.ca_log.of_jwts().await? {
+            if let Some(id) = certificate.entry() {
+                by_entry.entry(id).or_default().push(certificate);
+            }
+        }
+        let server = SpiffeId::server(self.trust_domain.clone());
+        for (id, mut certificates) in by_entry {
+            if let Some(record) = self.config_store.get(&id, None).await.map_err(|error| status(&error))? {
+                // A revocation cannot be undone, so an entry that this member cannot decode revokes nothing.
+                let Some(entry) = record.content.as_ref().ok().and_then(|one| RegistrationEntry::of(&one.spec)) else {
+                    continue;
+                };
+                certificates
+                    .retain(|one| one.jwt.as_ref().is_some_and(|jwt| !still_allows(entry, &one.spiffe_id, jwt)));
+            }
+            for batch in certificates.chunks(SERIALS_MAX) {
+                let serials = batch.iter().map(|certificate| certificate.serial).collect();
+                let reason = format!("the {id} no longer accepts its token");
+                self.ca_log.revoke(RevokeTarget::Serials(serials), reason, &server).await?;
             }
         }
         Ok(())

@@ -76,7 +76,9 @@ impl Fetcher {
             if let Ok(discovery) = serde_json::from_slice::<Discovery>(&text) {
                 text = self.get(&discovery.jwks_url(url)?, private_hosts).await?;
             }
-            let keys = public_keys(&String::from_utf8_lossy(&text))?;
+            let mut keys = public_keys(&String::from_utf8_lossy(&text))?;
+            // An issuer may list the same keys in another order each time, which must not count as a change.
+            keys.keys.sort_by(|left, right| left.common.key_id.cmp(&right.common.key_id));
             serde_json::to_string(&keys).map_err(|error| FetchError::Jwks(error.into()))
         };
         timeout(self.timeout, found).await.map_err(|_| FetchError::Timeout(self.timeout))?

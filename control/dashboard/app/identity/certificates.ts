@@ -12,6 +12,7 @@ export function attestationOf({ attestation: by }: IssuedCertificate): string {
   if (by?.administrator !== undefined) return `administrator ${by.administrator.split("/").pop()}`.trim();
   if (by?.registrationEntry !== undefined) return `registration entry ${by.registrationEntry}`;
   if (by?.pod !== undefined) return `pod ${by.pod}`;
+  if (by?.jwt !== undefined) return `OIDC token for ${by.jwt.subject}, by ${by.jwt.registrationEntry}`;
   if (by?.login) return "login";
   return by?.server ? "server itself" : "unknown";
 }

@@ -1,23 +1,37 @@
-//! `RegistrationEntry`: which processes on a proxy's host get their own SPIFFE identity. The term is SPIRE's.
+//! `RegistrationEntry`: which workloads get a SPIFFE identity without a join token. The term is SPIRE's.
 //!
-//! - An entry names the proxies that may issue the identity. No other proxy can.
+//! - An entry with selectors is for processes on a proxy's host. It names the proxies that may issue the identity, and
+//!   no other proxy can.
+//! - An entry with [`jwt`] is for workloads that present an OIDC token.
 //! - The identity is a service account of the entry's namespace.
 
-use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
+pub mod jwt;
 
+use std::collections::BTreeMap;
+
+use types::{HOSTS_NAMESPACE, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
+
+use self::jwt::JwtAttestation;
 use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 message! {
-    /// Issues a SPIFFE identity through the Workload API to processes that handle TLS themselves, as in SPIRE.
+    /// Issues a SPIFFE identity to the workloads that pass an attestation, as in SPIRE.
+    ///
+    /// With `selectors` and `proxies`, processes that handle TLS themselves get the identity through the Workload API.
+    /// With `jwt`, a workload joins the mesh by an OIDC token of its cloud, its scheduler or its CI system.
     RegistrationEntry {
         /// Required. The service account in this namespace whose identity is issued.
         service_account: String,
-        /// Required. Up to 8 workload attestation selectors, which must all match: `unix:uid:ID`, `unix:user:NAME`,
+        /// Up to 8 workload attestation selectors, which must all match: `unix:uid:ID`, `unix:user:NAME`,
         /// `unix:gid:ID`, `unix:group:NAME` or `unix:path:/PROGRAM`. A path also needs a user.
         selectors: Vec<String>,
-        /// Required. The proxies that may issue the identity, as `NAMESPACE/SERVICE_ACCOUNT`.
+        /// The proxies that may issue the identity, as `NAMESPACE/SERVICE_ACCOUNT`. Selectors need at least one.
         proxies: Vec<String>,
+        /// The OIDC tokens that get the identity, in place of `selectors` and `proxies`.
+        jwt: Option<JwtAttestation>,
+        /// With `jwt`: labels that the workloads may have, besides `app=SERVICE_ACCOUNT`, `version` and their locality.
+        labels: BTreeMap<String, String>,
     }
 }
 
@@ -41,6 +55,33 @@ impl ConfigKind for RegistrationEntry {
             let message = format!("{:?} is not a valid service account", self.service_account);
             check.error("spec.serviceAccount", message, "");
         }
+        match &self.jwt {
+            Some(jwt) => self.validate_with_jwt(jwt, check),
+            None => self.validate_with_selectors(check),
+        }
+    }
+}
+
+impl RegistrationEntry {
+    fn validate_with_jwt(&self, jwt: &JwtAttestation, check: &mut ResourceCheck) {
+        if check.id().namespace == HOSTS_NAMESPACE {
+            check.error(
+                "metadata.namespace",
+                "a host cannot join by an OIDC token",
+                "use the namespace of the workloads",
+            );
+        }
+        if !self.selectors.is_empty() || !self.proxies.is_empty() {
+            check.error("spec.jwt", "an entry has either jwt, or selectors and proxies", "write two entries");
+        }
+        check.labels("spec.labels", &self.labels);
+        jwt.validate(check);
+    }
+
+    fn validate_with_selectors(&self, check: &mut ResourceCheck) {
+        if !self.labels.is_empty() {
+            check.error("spec.labels", "only an entry with jwt binds labels", "remove them");
+        }
         self.validate_selectors(check);
         if self.proxies.is_empty() {
             let message = "no proxy may issue the identity";
@@ -53,9 +94,7 @@ impl ConfigKind for RegistrationEntry {
             check.error(format_args!("spec.proxies[{index}]"), message, "");
         }
     }
-}
 
-impl RegistrationEntry {
     fn validate_selectors(&self, check: &mut ResourceCheck) {
         if self.selectors.len() > SELECTORS_MAX {
             check.error("spec.selectors", format!("there are more than {SELECTORS_MAX} selectors"), "");

@@ -139,11 +139,7 @@ impl ConfigKind for RequestAuthentication {
 impl JwtRule {
     /// The URL of the JWKS, or of the issuer's OIDC discovery document. `None` if the rule has an inline JWKS.
     pub fn jwks_url(&self) -> Option<String> {
-        if !self.jwks.is_empty() {
-            return None;
-        }
-        let discovery = || format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        Some(if self.jwks_uri.is_empty() { discovery() } else { self.jwks_uri.clone() })
+        jwks_url(&self.issuer, &self.jwks_uri, &self.jwks)
     }
 
     fn validate(&self, field: &str, check: &mut ResourceCheck) {
@@ -225,6 +221,12 @@ pub enum JwksError {
     /// It would make a JWT too expensive to verify.
     #[error("the JWKS has more than {KEYS_MAX} keys: remove those that sign no JWT any more")]
     TooManyKeys,
+}
+
+/// Where the keys are fetched for the fields `issuer`, `jwksUri` and `jwks`. `None` if they are inline.
+pub(super) fn jwks_url(issuer: &str, jwks_uri: &str, jwks: &str) -> Option<String> {
+    let discovery = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+    jwks.is_empty().then(|| if jwks_uri.is_empty() { discovery() } else { jwks_uri.to_owned() })
 }
 
 /// The public parts of the keys in a JSON Web Key Set.

@@ -4,8 +4,9 @@ use prost_types::{ListValue, Struct, Value, value::Kind};
 use proto::istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient};
 use rcgen::{CertificateParams, KeyPair, SanType};
 use tls::Svid;
+use tokio::process::Command;
 use tonic::metadata::{Ascii, MetadataValue};
-use types::{SpiffeId, pod::RELAYED_POD_HEADER};
+use types::{SpiffeId, TrustDomain, pod::RELAYED_POD_HEADER};
 
 use super::IdentityError;
 use crate::{
@@ -26,7 +27,7 @@ pub(crate) struct IssuedCertificate {
 /// The credential that authenticates a CSR.
 #[derive(Clone, Copy)]
 pub(crate) enum Attestation<'a> {
-    /// The proxy has a join token for the identity.
+    /// The proxy has a join token for the identity, or a JWT.
     Token(&'a JoinToken),
     /// The proxy has a certificate with the identity.
     Certificate,
@@ -91,6 +92,24 @@ pub async fn relay_csr(
     call(servers, request).await
 }
 
+/// Runs the command of `--token-command`, and returns the JWT that it prints.
+pub(super) async fn token_of_command(line: &str, trust_domain: &TrustDomain) -> Result<JoinToken, IdentityError> {
+    // The path of a program needs no shell, which a container image may lack.
+    let has_arguments = line.contains(char::is_whitespace);
+    let mut command = Command::new(if has_arguments { "/bin/sh" } else { line });
+    if has_arguments {
+        command.args(["-c", line]);
+    }
+    // It is the default audience. systemd's socket is for this process alone.
+    command.env("MESHSTORE_TRUST_DOMAIN", trust_domain.as_str()).env_remove("NOTIFY_SOCKET");
+    let output = tasks::command_output(command, &[]).await.map_err(IdentityError::TokenCommand)?;
+    let token = String::from_utf8_lossy(output.trim_ascii());
+    // Other output may be a cloud's credential, which the servers must not get.
+    let is_base64 = |part: &str| part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_jwt = token.split('.').count() == 3 && token.split('.').all(is_base64);
+    is_jwt.then(|| JoinToken::new(&token)).ok_or(IdentityError::NoJwt)
+}
+
 fn csr(id: &SpiffeId, key: &KeyPair) -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::default();
     // The control plane compares it with the token's, before the token is consumed.
@@ -139,4 +158,21 @@ fn impersonation(id: &SpiffeId, selectors: &[String]) -> Struct {
 
 fn string_value(text: String) -> Value {
     Value { kind: Some(Kind::StringValue(text)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_command_prints_one_jwt() {
+        let trust_domain = TrustDomain::parse("mesh").unwrap();
+        let token = async |line| token_of_command(line, &trust_domain).await;
+        assert_eq!(token("echo a.$MESHSTORE_TRUST_DOMAIN.c").await.unwrap().expose_secret(), "a.mesh.c");
+        for other in ["true", "echo '{\"value\": \"a.b.c\"}'", "echo ya29.secret"] {
+            assert!(matches!(token(other).await, Err(IdentityError::NoJwt)), "{other}");
+        }
+        assert!(token("/no/such/program").await.unwrap_err().is_permanent());
+        assert!(!token("false").await.unwrap_err().is_permanent());
+    }
 }
