@@ -16,6 +16,7 @@ mod credential;
 mod jwt_svids;
 mod logins;
 mod member_tokens;
+mod oidc_discovery;
 mod plugged_in;
 mod proofs;
 mod rate_limits;
@@ -36,6 +37,7 @@ use types::{AttestedJwt, Namespace, ServiceAccount, SpiffeId, TrustDomain, UserR
 pub use bundle_publisher::publish_trust_bundle;
 pub use ca_log_clock::keep_ca_log_time;
 pub use credential::{Certificate, Credential};
+pub use oidc_discovery::OidcDocument;
 pub(crate) use proofs::{Proof, Verifier};
 pub use revocation::RevocationCounts;
 pub use rotation::{CaStatus, LaggingProxies, LaggingProxiesError, run_rotation};
@@ -170,6 +172,8 @@ pub struct Issuer {
     bundle_fetched: Mutex<Option<Time>>,
     /// See [`Self::with_admin_of_servers`].
     is_admin_of_servers: bool,
+    /// See [`Self::with_jwt_issuer`].
+    issuer_url: Option<String>,
 }
 
 /// A request for a certificate whose caller is authenticated.
@@ -198,6 +202,7 @@ impl Issuer {
             crypto: Semaphore::new(cores),
             bundle_fetched: Mutex::default(),
             is_admin_of_servers: false,
+            issuer_url: None,
         }
     }
 

@@ -51,14 +51,15 @@ pub use ca_log::{
 pub use csr::CsrError;
 pub use grpc::{JwtAttestor, PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
-    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingProxiesError, Limits,
+    CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingProxiesError, Limits, OidcDocument,
     RevocationCounts, ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ca_log_time, publish_trust_bundle,
     run_rotation,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;
 pub use signer::{
-    CaError, CaKeys, CaSigner, ExternalCa, ExternalKeks, Kek, KeyStore, MemberCa, PlugInError, SignError, recovery_credential,
+    CaError, CaKeys, CaSigner, ExternalCa, ExternalKeks, Kek, KeyStore, MemberCa, PlugInError, SignError,
+    recovery_credential,
 };
 pub use time::Time;
 pub use token::JoinToken;

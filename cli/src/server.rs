@@ -73,6 +73,10 @@ pub(crate) struct Args {
     /// Whether the workloads of a mesh that the first start creates accept plaintext [default: strict]
     #[arg(long, value_name = "MODE", value_enum, env = variable("mtls"))]
     mtls: Option<MtlsMode>,
+    /// URL at which a gateway publishes OIDC discovery, so that clouds and Vault accept JWT-SVIDs; the same on all
+    /// members
+    #[arg(long, value_name = "URL", env = variable("jwt-issuer"), value_parser = issuer_url)]
+    jwt_issuer: Option<String>,
     #[command(flatten)]
     member: MemberFlags,
     #[command(flatten)]
@@ -101,6 +105,12 @@ pub(crate) struct Args {
     unsupported: UnsupportedFlags,
     #[command(flatten)]
     logging: Logging,
+}
+
+/// Source: OIDC Discovery 1.0, section 3.
+fn issuer_url(text: &str) -> Result<String, &'static str> {
+    let url = resources::kinds::oidc::secure_url(text);
+    url.map(|_| text.to_owned()).ok_or("write an https URL without a query, such as https://id.example.com")
 }
 
 /// The environment variable of a flag.
@@ -190,6 +200,7 @@ impl Args {
             auth,
             kubernetes,
             jobs,
+            jwt_issuer,
             traces,
             limits: changes,
             unsupported: UnsupportedFlags,
@@ -245,6 +256,7 @@ impl Args {
             open_alert_metrics: ports.open_alert_metrics.unwrap_or_default(),
             kubernetes: kubernetes.resolve(&jobs)?,
             upstream_ca: jobs.upstream_ca(),
+            jwt_issuer,
             backups: jobs.backups(),
             limits,
         })

@@ -109,7 +109,8 @@ impl ControlPlanePort {
         let is_pod = settings.kubernetes.as_ref().is_some_and(|kubernetes| kubernetes.pod.is_some());
         let issuer =
             Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone())
-                .with_admin_of_servers(is_pod);
+                .with_admin_of_servers(is_pod)
+                .with_jwt_issuer(settings.jwt_issuer.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
         let identity = server_identity(settings, Arc::new(issuer), CERTIFICATE_TTL);
         let tasks = member.supervisor().group(CancellationToken::new());
@@ -371,6 +372,7 @@ impl ControlPlanePort {
             let server = limits.http_server(Security::Tls(tls));
             let services = Services {
                 dashboard: Some(dashboard.clone()),
+                oidc_issuer: Some(Arc::clone(&identity.issuer)),
                 budgets: Some(budgets.clone()),
                 ..Services::new(None, None)
             };
@@ -385,6 +387,7 @@ impl ControlPlanePort {
             store: Some(Arc::new(Services { has_mesh_certificate: true, ca_log: Some(ca_log.clone()), ..store })),
             has_mesh_certificate: true,
             dashboard: Some(dashboard),
+            oidc_issuer: None,
             ca_log: Some(ca_log),
             decoded_bytes_max,
             budgets: Some(budgets),
@@ -420,7 +423,12 @@ fn with_control_plane(
 ) -> Routes {
     let policy = registration_policy(control.registrations.clone());
     reflection::add(routes, reflection::CONTROL_PLANE_PORT)
-        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods, Arc::new(Jwts(control.jwts.clone()))))
+        .add_service(ca::certificate_service(
+            Arc::clone(issuer),
+            policy.clone(),
+            pods,
+            Arc::new(Jwts(control.jwts.clone())),
+        ))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
         .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
         .add_service(control.ads())

@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ca::{Issuer, OidcDocument};
 use control::{Caller, SharedCertificateLog};
 use futures_util::FutureExt;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
@@ -29,6 +30,7 @@ use types::names::{PEERING_SNI, STORE_SNI};
 use super::{
     budgets::{Budgets, ConnectionBudgets},
     dashboard_site::text,
+    oidc_discovery,
 };
 
 /// Client-streaming and bidirectional gRPC methods.
@@ -82,6 +84,8 @@ pub(super) struct Services {
     pub(super) has_mesh_certificate: bool,
     /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
     pub(super) dashboard: Option<dashboard::Dashboard>,
+    /// With it, every client gets the [`OidcDocument`]s.
+    pub(super) oidc_issuer: Option<Arc<Issuer>>,
     /// With it, users are checked by [`Caller::authenticate`].
     pub(super) ca_log: Option<SharedCertificateLog>,
     /// Memory limit for one decoded gRPC message.
@@ -99,6 +103,7 @@ impl Services {
             store: None,
             has_mesh_certificate: false,
             dashboard: None,
+            oidc_issuer: None,
             ca_log: None,
             decoded_bytes_max: None,
             budgets: None,
@@ -135,6 +140,7 @@ impl Router for Services {
             http: None,
             has_mesh_certificate: false,
             dashboard: None,
+            oidc_issuer: None,
             ca_log: None,
             ..self.clone()
         };
@@ -228,11 +234,17 @@ enum Target {
     Grpc,
     Http(Box<HttpService>),
     Dashboard(Box<dashboard::Dashboard>),
+    Oidc(Arc<Issuer>, OidcDocument),
 }
 
 impl Dispatcher {
     /// The error is the response to a request that no service may get.
     fn choose_service<B>(&self, request: &mut Request<B>) -> Result<Target, Box<Response<Body>>> {
+        if let Some(issuer) = &self.services.oidc_issuer
+            && let Some(document) = OidcDocument::at(request.uri().path())
+        {
+            return Ok(Target::Oidc(Arc::clone(issuer), document));
+        }
         match (&self.services.grpc, &self.services.http) {
             (Some(_), _) if is_grpc(request) && !self.rejects_origin(request) => {
                 self.authorize(request).map(|()| Target::Grpc).map_err(|denied| Box::new(denied.into_http()))
@@ -289,6 +301,9 @@ impl Target {
             }
             Self::Dashboard(dashboard) => {
                 ServiceFuture::Http(Box::pin(async move { dashboard.handle(request.map(Body::new), true).await }))
+            }
+            Self::Oidc(issuer, document) => {
+                ServiceFuture::Http(Box::pin(oidc_discovery::respond(issuer, document, request.method().clone())))
             }
         }
     }

@@ -6,8 +6,8 @@
 //!   the mesh's CA, the table in `types::access` decides what each client may request.
 //! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. Proxies also forward the store calls
 //!   of their applications to it. It opens once the cluster has a trust domain.
-//! - The dashboard port is for a gateway that publishes the dashboard. It serves nothing else, and opens with the
-//!   control plane port.
+//! - The dashboard port is for a gateway that publishes the dashboard or OIDC discovery. It serves nothing else, and
+//!   opens with the control plane port.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes
 //!   last, because the member needs it to transfer its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
@@ -31,6 +31,7 @@ mod kubernetes_cluster;
 mod lagging_proxies;
 mod logins;
 mod observe_service;
+mod oidc_discovery;
 mod raft_thread;
 mod reflection;
 pub mod stateful_set;
@@ -100,6 +101,8 @@ pub struct Settings {
     pub kubernetes: Option<KubernetesSettings>,
     /// Set if the CA renews itself from the company's PKI.
     pub upstream_ca: Option<UpstreamCa>,
+    /// The URL at which others find the keys of JWT-SVIDs, if those are to be OIDC tokens.
+    pub jwt_issuer: Option<String>,
     /// Set for scheduled backups.
     pub backups: Option<backup::Schedule>,
     /// Resource limits for clients.
@@ -248,7 +251,9 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
             .map(|http| http.with_readiness(kubernetes.as_ref().map(KubernetesCluster::readiness)));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
         let budgets = mesh.as_ref().map(ControlPlanePort::budgets);
-        let services = Services { http, budgets, ca_log: issuer.clone().map(certificate_log::of), ..services };
+        let oidc_issuer = issuer.clone().filter(|_| matches!(kind, ListenerKind::Clients | ListenerKind::Http));
+        let services =
+            Services { http, budgets, oidc_issuer, ca_log: issuer.clone().map(certificate_log::of), ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners
@@ -286,6 +291,7 @@ fn reject_mesh_flags(settings: &Settings) -> anyhow::Result<()> {
         ("--kek-file", !settings.member.keks.is_empty()),
         ("--backup-url", settings.backups.is_some()),
         ("--ca-command", settings.upstream_ca.is_some()),
+        ("--jwt-issuer", settings.jwt_issuer.is_some()),
         ("--listen-dashboard-addr", settings.listen_dashboard.is_some()),
     ];
     let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) else { return Ok(()) };

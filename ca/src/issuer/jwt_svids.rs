@@ -19,6 +19,8 @@ const AUDIENCE_BYTES_MAX: usize = 2048;
 /// The claims. Source: `JWT-SVID.md`, section 3.
 #[derive(Serialize)]
 struct Claims<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    iss: Option<String>,
     sub: String,
     aud: &'a [String],
     exp: u64,
@@ -46,10 +48,11 @@ impl Issuer {
         let _permit = self.acquire_permit()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let sub = identity.to_string();
+        let iss = self.issuer_url.clone();
         let exp = now + self.limits.jwt_svid_ttl.as_secs();
         let ca = self.ca.clone();
         let to = audience.join(" ");
-        let signed = move || ca.jwt_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
+        let signed = move || ca.jwt_key()?.sign(&Claims { iss, sub, aud: &audience, exp, iat: now });
         let token = self.run_blocking(signed).await??;
         info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)

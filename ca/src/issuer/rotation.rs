@@ -259,7 +259,9 @@ impl Issuer {
                 CaPhase::Old => {
                     let in_use = self.awaited(ca.issuer_key_id).await?;
                     locks_out = self.hosts_and_users(&in_use).await?;
-                    in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
+                    let holders = in_use.iter().map(|one| (one.spiffe_id.to_string(), one.not_after));
+                    let jwt_svids = self.jwt_svids_valid_until(&ca).map(|until| ("JWT-SVIDs".to_owned(), until));
+                    holders.chain(jwt_svids).map(|(name, until)| format!("{name} until {}", until.rfc3339())).collect()
                 }
             };
             all.push(CaStatus { bundle_refresh_until: self.bundle_refresh_until(&ca)?, ca, waits_for, locks_out });
@@ -297,6 +299,9 @@ impl Issuer {
             // back, and until then the servers must present certificates of this CA (linkerd/linkerd2#4808).
             let was_late = old.has_expired(old.since.saturating_add(LATE_REPLACEMENT));
             if was_late && Time::now().since(old.since) < self.limits.svid_ttl {
+                continue;
+            }
+            if self.jwt_svids_valid_until(old).is_some() {
                 continue;
             }
             let started = Instant::now();

@@ -45,6 +45,9 @@ kek:
   # The files in that volume. The first one encrypts, and each one decrypts.
   files: [kek]
 
+# The https URL at which a gateway publishes OIDC discovery for the JWT-SVIDs of machines. See docs/tasks/jwt-svids.md.
+jwtIssuer: ""
+
 # Encrypted backups in object storage.
 backup:
   # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Empty for no backups.

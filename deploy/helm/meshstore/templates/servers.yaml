@@ -162,6 +162,9 @@ spec:
         - {{ print "--ca-issuer=" .Values.ca.issuer | toJson }}
         - {{ print "--ca-duration=" .Values.ca.duration | toJson }}
         {{- end }}
+        {{- with .Values.jwtIssuer }}
+        - {{ print "--jwt-issuer=" . | toJson }}
+        {{- end }}
         {{- if $backup.url }}
         - {{ print "--backup-url=" $backup.url | toJson }}
         - {{ print "--backup-interval=" $backup.interval | toJson }}
