@@ -23,7 +23,8 @@ use crate::{credentials::CREDENTIALS, host_address};
 use futures_util::future::select_ok;
 use net::ServerAddress;
 use proxy::{
-    Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, PORTS_UNPROTECTED,
+    Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, JwtFile, Limits, OutboundUser,
+    PORTS_UNPROTECTED,
 };
 use rand::RngExt;
 use run::{
@@ -46,6 +47,7 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// How long the proxy may take to use its join token.
@@ -171,6 +173,9 @@ pub(crate) struct Args {
     /// Do not serve the application its X.509-SVID by the SPIFFE Workload API
     #[arg(long)]
     no_workload_api: bool,
+    /// Keep a JWT-SVID for this audience in this file, for the SDK of a cloud; repeatable
+    #[arg(long = "jwt-file", value_name = "AUDIENCE=PATH", value_parser = jwt_file)]
+    jwt_files: Vec<JwtFile>,
     /// Another file or directory that appears empty to the application, repeatable
     #[arg(long, value_name = "PATH")]
     hide: Vec<PathBuf>,
@@ -328,6 +333,7 @@ impl Args {
             has_stable_name: self.name.is_some(),
             labels: resolved.labels,
             token_command: self.token_command.clone(),
+            jwt_files: self.jwt_files.clone(),
             workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
             namespace: self.namespace.clone(),
             cluster_domain: self.cluster_domain.clone(),
@@ -588,6 +594,13 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
 fn served_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
     let range = port_range(text).ok().filter(|range| range.len() <= RANGE_PORTS_MAX);
     range.ok_or_else(|| format!("write a port, or a range of at most {RANGE_PORTS_MAX} ports such as 30000-30009"))
+}
+
+/// Parses `AUDIENCE=PATH`. An audience is often a URL, so it may have a `=` itself.
+fn jwt_file(text: &str) -> Result<JwtFile, &'static str> {
+    let parts = text.rsplit_once('=').filter(|(audience, path)| !audience.is_empty() && !path.is_empty());
+    let (audience, path) = parts.ok_or("write it like sts.amazonaws.com=/run/web/aws.jwt")?;
+    Ok(JwtFile { audience: audience.to_owned(), path: path.into(), written: CancellationToken::new() })
 }
 
 /// Accepts a DNS label (RFC 1123).

@@ -21,6 +21,7 @@ use crate::{
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::{IDENTITY_FILE, Identity},
+    jwt_files,
     problems::Problems,
     register::{Registration, watch_probes},
     servers::{ServerConnections, Servers, keep_connected},
@@ -81,6 +82,7 @@ impl Agent {
         if let Some(workload_api) = workload_api {
             workload_api.subscribe(connections.clone(), exclusive);
         }
+        jwt_files::start(config, &credentials, &connections, exclusive)?;
         let cause = Arc::<Mutex<Option<ProxyError>>>::default();
         if credentials.svid().is_some() {
             let servers = servers.clone();

@@ -51,7 +51,7 @@ pub use self::{
     trust_store::{CRL_FILE, ROOTS_FILE, TrustStore},
 };
 pub(crate) use self::{
-    request::{Attestation, request},
+    request::{Attestation, request, request_jwt_svid},
     schedule::RenewalSchedule,
 };
 pub use request::relay_csr;

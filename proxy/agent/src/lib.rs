@@ -17,6 +17,7 @@ pub mod fuzzing;
 mod health;
 mod hot_restart;
 mod identity;
+mod jwt_files;
 mod local_users;
 mod node;
 pub mod node_agent;
@@ -56,8 +57,8 @@ pub use roots::{accept_roots, watch_roots};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, keep_connected, saved_servers};
 pub use settings::{
     AccessLogTarget, Application, Capture, Config, HealthCheck, InboundPort, InboundUpstream, InboundUpstreamV6,
-    InvalidHealthCheck, InvalidPodProbe, JoinToken, Limits, OutboundUser, PodProbe, Role, SocketRequest, TcpOutbound,
-    TokenSource,
+    InvalidHealthCheck, InvalidPodProbe, JoinToken, JwtFile, Limits, OutboundUser, PodProbe, Role, SocketRequest,
+    TcpOutbound, TokenSource,
 };
 pub use start_gate::StartGate;
 pub use state_dir::StateDir;

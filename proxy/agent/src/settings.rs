@@ -119,6 +119,17 @@ impl TokenSource {
     }
 }
 
+/// A file in which the proxy keeps a JWT-SVID of its workload.
+#[derive(Clone, Debug)]
+pub struct JwtFile {
+    /// The token's audience.
+    pub audience: String,
+    /// The file. No other user may be able to write to its directory.
+    pub path: PathBuf,
+    /// The proxy cancels it when it has written the first token.
+    pub written: CancellationToken,
+}
+
 /// The target of the access log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessLogTarget {
@@ -306,6 +317,8 @@ pub struct Config {
     pub metrics: Option<SocketAddr>,
     /// Unix socket of the SPIFFE Workload API and of Envoy's SDS; `None` disables both. Default none.
     pub workload_api: Option<PathBuf>,
+    /// Files with JWT-SVIDs, for an application without a SPIFFE library. Default none.
+    pub jwt_files: Vec<JwtFile>,
     /// DNS server for endpoints with host names; `None` uses the system's resolv.conf. Default none.
     pub dns_resolver: Option<SocketAddr>,
     /// Target of the access log; `None` disables it. Default none.
@@ -360,6 +373,7 @@ impl Default for Config {
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, types::pod::ADMIN_PORT))),
             metrics: None,
             workload_api: None,
+            jwt_files: Vec::new(),
             dns_resolver: None,
             access_log: None,
             envoy: None,

@@ -67,10 +67,10 @@ mod worker;
 pub use admin::wait_until_ready;
 pub use agent::{
     AccessLogTarget, Application, Capture, Config, GRPC_BOOTSTRAP_FILE, HealthCheck, HotRestart, IdentityError,
-    InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, JoinToken, Limits, NamedFds, OutboundUser,
-    PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServersUnreachable, SocketRequest, StateDir, TcpOutbound,
-    TokenSource, fd_passing, host_credentials, is_own_user, keep_host_renewed, node_agent, outbound_sockets,
-    renew_host, saved_servers, sock_diag, trusted_directory, udp,
+    InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, JoinToken, JwtFile, Limits, NamedFds,
+    OutboundUser, PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServersUnreachable, SocketRequest, StateDir,
+    TcpOutbound, TokenSource, fd_passing, host_credentials, is_own_user, keep_host_renewed, node_agent,
+    outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory, udp,
 };
 pub use capture::{ConnectDecision, Egress, Unreachable};
 pub use listener::listen;

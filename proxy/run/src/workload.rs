@@ -68,6 +68,9 @@ use crate::hot_restart::HotRestarter;
 
 /// Grace period for deregistering the workload, when a signal aborts the drain.
 const ABORT_DELAY: Duration = Duration::from_secs(3);
+/// How long the application waits for its JWT-SVIDs. With a state directory, it must also start while the control plane
+/// is down.
+const JWT_FILES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to run.
 #[derive(Debug)]
@@ -105,6 +108,7 @@ pub async fn run(
     let is_server = !config.inbound.is_empty();
     let checked_ports = config.checked_ports();
     let ready = config.ready.clone();
+    let jwt_files = config.jwt_files.clone();
     let tasks = config.supervisor.group(CancellationToken::new());
     if let Some(network) = &network {
         network.follow_host_addresses(&tasks);
@@ -117,6 +121,14 @@ pub async fn run(
     let mut proxy = tokio::spawn(sidecar.run_first(application.clone()));
     let start = async {
         ready.cancelled().await;
+        let written = async {
+            for file in &jwt_files {
+                file.written.cancelled().await;
+            }
+        };
+        if timeout(JWT_FILES_TIMEOUT, written).await.is_err() {
+            tracing::warn!("starting the application without a fresh token in each --jwt-file");
+        }
         let notifying = network.as_ref().zip(sockets.as_ref()).filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
         let notify_socket =
             notifying.map(|(network, sockets)| notifications::start(network, sockets, &tasks)).transpose()?;

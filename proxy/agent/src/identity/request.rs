@@ -1,19 +1,28 @@
-//! Requests a certificate by Istio's CSR API.
+//! Requests a certificate by Istio's CSR API, or a JWT-SVID.
+
+use std::time::Duration;
 
 use prost_types::{ListValue, Struct, Value, value::Kind};
+use proto::ca::{CreateJwtSvidRequest, jwt_svids_client::JwtSvidsClient};
 use proto::istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient};
 use rcgen::{CertificateParams, KeyPair, SanType};
 use tls::Svid;
-use tokio::process::Command;
-use tonic::metadata::{Ascii, MetadataValue};
+use tokio::{process::Command, time::timeout};
+use tonic::{
+    Status,
+    metadata::{Ascii, MetadataValue},
+};
 use types::{SpiffeId, TrustDomain, pod::RELAYED_POD_HEADER};
 
 use super::IdentityError;
 use crate::{
     node_agent::{NodeAgent, Request},
-    servers::Servers,
+    servers::{ServerConnections, Servers},
     settings::JoinToken,
 };
+
+/// How long a JWT-SVID may take, which includes the wait for a connection.
+const JWT_SVID_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An issued certificate.
 pub(crate) struct IssuedCertificate {
@@ -90,6 +99,16 @@ pub async fn relay_csr(
     request.metadata_mut().insert("authorization", bearer(token)?);
     request.metadata_mut().insert(RELAYED_POD_HEADER, pod.parse().map_err(|_| IdentityError::Token)?);
     call(servers, request).await
+}
+
+/// Requests a JWT-SVID on the proxy's current connection.
+pub(crate) async fn request_jwt_svid(
+    mut connections: ServerConnections,
+    request: CreateJwtSvidRequest,
+) -> Result<String, Status> {
+    let issued = async { JwtSvidsClient::new(connections.next().await.channel).create_jwt_svid(request).await };
+    let issued = timeout(JWT_SVID_TIMEOUT, issued).await;
+    Ok(issued.map_err(|_| Status::unavailable("the proxy waits for the control plane"))??.into_inner().token)
 }
 
 /// Runs the command of `--token-command`, and returns the JWT that it prints.

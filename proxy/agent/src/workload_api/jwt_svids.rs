@@ -19,22 +19,17 @@ use jsonwebtoken::{
 use proto::ca::{CreateJwtSvidRequest, GetBundleRequest, jwt_svids_client::JwtSvidsClient};
 use serde_json::Value;
 use tls::Credentials;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 use tonic::{Status, transport::Channel};
 use types::{SpiffeId, TrustDomain};
 
 use super::caller::Caller;
-use crate::{counters::IssuanceCounters, servers::ServerConnections};
+use crate::{counters::IssuanceCounters, identity::request_jwt_svid, servers::ServerConnections};
 
 /// How often the JWT bundle is fetched.
 const REFRESH: Duration = Duration::from_mins(5);
 /// Backoff after a failed fetch.
 const RETRY: Duration = Duration::from_secs(1);
-/// Timeout for the control plane's response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The allowed clock skew, in seconds.
 const LEEWAY: u64 = 30;
 
@@ -93,16 +88,12 @@ impl JwtSvids {
         audience: Vec<String>,
         caller: &Caller,
     ) -> Result<String, Status> {
-        let unavailable = || Status::unavailable("the proxy waits for the control plane");
-        let mut connections = self.connections.get().ok_or_else(unavailable)?.clone();
+        let connections = self.connections.get().cloned();
+        let connections = connections.ok_or_else(|| Status::unavailable("the proxy waits for the control plane"))?;
         let spiffe_id = identity.to_string();
         let selectors = caller.selectors.to_vec();
         let request = CreateJwtSvidRequest { spiffe_id, audience, selectors };
-        let issued = async {
-            let channel = connections.next().await.channel;
-            JwtSvidsClient::new(channel).create_jwt_svid(request).await
-        };
-        let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| unavailable())??.into_inner().token;
+        let token = request_jwt_svid(connections, request).await?;
         self.issued.jwt_svids.fetch_add(1, Relaxed);
         Ok(token)
     }
