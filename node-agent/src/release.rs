@@ -16,8 +16,9 @@ use sha2::{Digest, Sha256};
 
 use crate::files::{self, RELEASES_DIR};
 
-/// What a proxy reads besides the binary and its libraries.
-const DATA_FILES: [&str; 2] = ["/etc/nsswitch.conf", "/etc/ssl/certs/ca-certificates.crt"];
+/// What a proxy reads besides the binary and its libraries. The loader needs its cache for a library outside its
+/// default directories, such as that of a newer GCC.
+const DATA_FILES: [&str; 3] = ["/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/ssl/certs/ca-certificates.crt"];
 
 /// Returns the directory of this release, and removes the others. Its name changes with the image and with the binary.
 pub(crate) fn install(image: &str) -> io::Result<PathBuf> {
