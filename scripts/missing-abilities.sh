@@ -21,7 +21,7 @@ cannot unshare --mount mount -t tmpfs tmpfs /mnt && missing+=(mount)
 has podman && cannot runs_container && missing+=(podman)
 has strace && cannot strace -f true && missing+=(strace)
 # Only conda-forge has these.
-has micromamba || has conda || missing+=(minio gitea)
+has micromamba || has conda || missing+=(minio gitea vault)
 cannot tests/kubernetes/cluster.sh check && missing+=(kubernetes)
 
 IFS=,

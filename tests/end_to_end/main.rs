@@ -55,5 +55,6 @@ mod tasks;
 mod telemetry;
 mod tiers;
 mod traces;
+mod vault;
 mod watch;
 mod workload_api;

@@ -70,6 +70,28 @@ chart upgrade --reuse-values --set servers=3 --wait --timeout "${TIMEOUT}s"
 expect_same_mesh
 check kept-alone on 2 get marker
 
+step "the servers adopt a key-encryption key, which also encrypts the Secret"
+secret_value() { system get secret meshstore-ca -o jsonpath="{.data.$1}" | base64 -d | tr -d '\0'; } # KEY
+use_keys() { chart upgrade --reuse-values --set "kek.volume.secret.secretName=kek,kek.files={$1}" --wait --timeout 300s; } # FILES
+lacks meshstore-sealed secret_value shared-secret
+# In production the volume is that of a CSI driver, so that the key is not beside the Secret.
+system create secret generic kek --from-literal "old=$(openssl rand -base64 32)" --from-literal "new=$(openssl rand -base64 32)"
+use_keys old
+expect_same_mesh
+for key in shared-secret 'issuing-key\.der'; do expect meshstore-sealed secret_value "$key"; done
+expect 'key from outside' on 0 doctor
+if is_own_cluster; then
+  read -ra volumes <<<"$(kubectl get persistentvolumes -o jsonpath='{..hostPath.path}')"
+  check data.stale/ca find "${volumes[@]}" -name shared.key.sealed
+  found=$(find "${volumes[@]}" -name ca.kek -o -name admin.key)
+  [ -z "$found" ] || fail "the volumes still have keys: $found"
+fi
+
+step "the key is rotated, and the steps below need it"
+use_keys new,old
+use_keys new
+expect_same_mesh
+
 step "the last of three volumes keeps the data"
 system delete persistentvolumeclaim data-meshstore-{0,1} --wait=false
 system delete pod meshstore-{0,1}
@@ -82,6 +104,15 @@ system delete pod --all
 provide_volume; provide_volume; provide_volume
 eventually on 0 put marker kept
 expect_same_mesh
+
+step "with a wrong key, an empty volume makes no mesh and leaves the Secret alone"
+system scale statefulset/meshstore --replicas 0
+system delete persistentvolumeclaim --all
+checkpoint=$(system get secret meshstore-ca -o jsonpath='{.metadata.resourceVersion}')
+provide_volume
+chart upgrade --reuse-values --set 'servers=1,kek.files={old}' --force-conflicts
+expect 'is missing or wrong' system logs meshstore-0
+check "$checkpoint" system get secret meshstore-ca -o jsonpath='{.metadata.resourceVersion}'
 
 step "without the Secret, an empty volume does not make a second mesh"
 system scale statefulset/meshstore --replicas 0

@@ -31,9 +31,9 @@ impl Mesh {
     }
 
     /// Starts a server, and waits until it serves proxies and the cluster accepts a write.
-    async fn start_server(&mut self, at: usize) {
+    async fn start_server(&mut self, at: usize, more_flags: &str) {
         let flags = "--data-dir data --initial-cluster-state existing --listen-mesh-addr 0.0.0.0:15012";
-        self.servers[at].start("server", &format!("meshstore server {flags}"));
+        self.servers[at].start("server", &format!("meshstore server {flags} {more_flags}"));
         self.servers[at].printed("server", "control plane port is open").await;
         self.admin("put key value").await;
     }
@@ -41,12 +41,12 @@ impl Mesh {
     async fn start_cluster(&mut self) {
         let flags = "--data-dir data --credentials-dir credentials --initial-advertise-peer-urls https://10.0.0.1:2380";
         self.admin(&format!("cluster bootstrap --name server-0 {flags}")).await;
-        self.start_server(0).await;
+        self.start_server(0, "").await;
         for at in 1..3 {
             let added = self.admin(&format!("cluster add server-{at} --server 10.0.0.1:15012")).await;
             let join = added.lines().find(|line| line.contains("cluster join")).unwrap();
             self.servers[at].run(&format!("{join} --data-dir data")).await.unwrap();
-            self.start_server(at).await;
+            self.start_server(at, "").await;
         }
     }
 
@@ -111,7 +111,10 @@ async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request()
             assert!(mesh.admin("mesh graph").await.contains("captured"));
         }
         mesh.servers[at].terminate("server").await;
-        mesh.start_server(at).await;
+        // Each member adopts an external key-encryption key with its upgrade.
+        mesh.servers[at].run("test -e data/ca.kek && openssl rand -base64 32 > kek").await.unwrap();
+        mesh.start_server(at, "--kek-file kek").await;
+        assert_eq!(mesh.servers[at].run("find data -name ca.kek -o -name 'root.key*'").await.unwrap().trim(), "");
         mesh.served().await;
     }
     let version = format!("cluster version {}", Release::CURRENT);

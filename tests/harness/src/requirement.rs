@@ -35,6 +35,8 @@ impl Requirement {
     pub const PODMAN: Self = Self("podman");
     /// A Postgres server and its client.
     pub const POSTGRESQL: Self = Self("postgresql");
+    /// Vault, which unwraps keys, and issues and verifies OIDC tokens.
+    pub const VAULT: Self = Self("vault");
 }
 
 /// Requirements that CI may lack, separated by commas.
