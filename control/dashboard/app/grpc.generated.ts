@@ -59,6 +59,7 @@ export interface Attestation {
   registrationEntry?: string;
   pod?: string;
   login?: boolean;
+  jwt?: JwtAttestation;
 }
 
 export interface Change {
@@ -189,6 +190,12 @@ export interface IssuedCertificate {
   authorityKeyId: string;
   revoked: string;
   host: string;
+}
+
+export interface JwtAttestation {
+  registrationEntry: string;
+  issuer: string;
+  subject: string;
 }
 
 export interface KeyEntry {
