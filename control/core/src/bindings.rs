@@ -223,6 +223,35 @@ mod tests {
     }
 
     #[test]
+    fn the_labels_of_an_oidc_token_follow_its_entry() {
+        let jwt =
+            types::AttestedJwt { entry: "vms".into(), issuer: "a".into(), subject: "a".into(), claims: "{}".into() };
+        let certificate = IssuedCertificate {
+            spiffe_id: types::SpiffeId::parse("spiffe://cluster.local/ns/default/sa/edge").unwrap(),
+            serial: [1; 16],
+            expires_at: 0,
+            labels: Labels::new(),
+            host: None,
+            is_granted: false,
+            jwt: Some(jwt),
+            is_recorded: true,
+        };
+        assert!(certificate.has_changeable_labels(), "open streams are checked again");
+        for (name, bound, expected) in [
+            ("vms", "istio: edge", None),
+            ("vms", "", Some(tonic::Code::PermissionDenied)),
+            ("other", "istio: edge", Some(tonic::Code::FailedPrecondition)),
+        ] {
+            let snapshot = compiler::testing::mesh(&format!(
+                "apiVersion: meshstore.io/v1\nkind: RegistrationEntry\nmetadata: {{name: {name}}}\n\
+                 spec: {{serviceAccount: edge, labels: {{{bound}}}, jwt: {{issuer: 'https://a', claims: {{sub: a}}}}}}\n"
+            ));
+            let checked = check_claims(&certificate, &snapshot, &labels("istio=edge"), true);
+            assert_eq!(checked.err().map(|status| status.code()), expected, "{name} {bound}");
+        }
+    }
+
+    #[test]
     fn a_workload_has_only_bound_and_unrestricted_labels() {
         for (bound, claimed, is_router, expected_error) in [
             ("", "app=blog,version=v2,istio-locality=eu.a,app-port.meshstore.io/http=80", false, None),

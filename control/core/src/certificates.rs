@@ -35,6 +35,11 @@ impl IssuedCertificate {
         self.labels.contains_key(types::pod::UID_LABEL)
     }
 
+    /// Whether a resource binds its labels, so that they may be taken away. Those of a join token never change.
+    pub(crate) fn has_changeable_labels(&self) -> bool {
+        self.is_granted || self.jwt.is_some()
+    }
+
     /// The `RegistrationEntry` that has accepted its OIDC token.
     pub(crate) fn entry(&self) -> Option<Id> {
         let (namespace, _) = self.spiffe_id.service_account()?;

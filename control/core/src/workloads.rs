@@ -111,9 +111,7 @@ impl Config {
     ) -> Result<Arc<CompiledMesh>, Status> {
         let compiled = self.newest().await?;
         match check_claims(certificate, &compiled.snapshot, labels, false) {
-            Err(status)
-                if status.code() == Code::PermissionDenied && (certificate.is_granted || certificate.jwt.is_some()) =>
-            {
+            Err(status) if status.code() == Code::PermissionDenied && certificate.has_changeable_labels() => {
                 let compiled = self.store.caught_up().await;
                 let compiled = compiled.ok_or_else(|| Status::unavailable("this member lags behind the cluster"))?;
                 check_claims(certificate, &compiled.snapshot, labels, false).map(|()| compiled)

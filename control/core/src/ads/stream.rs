@@ -369,9 +369,8 @@ impl<F: XdsVariant> Connection<F> {
         if let Some((proxy, session)) = &mut self.state {
             let (is_relabelled, checks) = recording(|| {
                 let is_relabelled = sync_with_pod(self.certificate.as_ref(), &compiled, proxy);
-                // What a grant binds can change, unlike what a token binds.
-                check_node(self.certificate.as_ref().filter(|one| one.is_granted || is_relabelled), &compiled, proxy)
-                    .map(|()| is_relabelled)
+                let certificate = self.certificate.as_ref().filter(|one| one.has_changeable_labels() || is_relabelled);
+                check_node(certificate, &compiled, proxy).map(|()| is_relabelled)
             });
             if is_relabelled? {
                 self.entry.set_verified(self.open.spiffe_id(), proxy);
