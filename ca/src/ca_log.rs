@@ -65,8 +65,12 @@ pub use self::{
     view::CaLogView,
 };
 pub(crate) use self::{
-    command::PARENTS_MAX, listing::command_of, member_token::NO_MEMBER, prune::RECORD_GRACE,
-    revocation::RevokedCertificate, serial_numbers::in_lineage_of,
+    command::PARENTS_MAX,
+    listing::command_of,
+    member_token::NO_MEMBER,
+    prune::RECORD_GRACE,
+    revocation::RevokedCertificate,
+    serial_numbers::{as_unrenewable, in_lineage_of, is_unrenewable},
 };
 use self::{
     record::{Head, Token, key},

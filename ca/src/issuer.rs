@@ -48,7 +48,7 @@ use self::rate_limits::IssueRateLimits;
 use crate::{
     ca_log::{
         CaInit, CaLogCommand, CaLogError, CaLogResponse, CaLogView, Caller, CreateToken, Issue, IssuedRecord, Labels,
-        LeafIndex, Rejection, TrustedCa, in_lineage_of, is_server,
+        LeafIndex, Rejection, TrustedCa, as_unrenewable, in_lineage_of, is_server, is_unrenewable,
     },
     csr::{self, CsrError},
     log::{Log, LogError},
@@ -320,6 +320,9 @@ impl Issuer {
         if id.service_account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
+        if serial.as_ref().is_some_and(is_unrenewable) {
+            return Err(Rejection::NotRenewable.into());
+        }
         self.rate_limits.check_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
         let caller = match serial {
@@ -443,8 +446,14 @@ impl Issuer {
         // An administrator or a stopped proxy may trust only the root of an earlier CA.
         let by_oldest = is_server(&request.spiffe_id);
         let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
-        let new_serial =
-            || random_serial().map(|random| renewed.map_or(random, |renewed| in_lineage_of(&renewed, random)));
+        let is_renewable = request.caller.gets_renewable(&request.spiffe_id);
+        let new_serial = || {
+            random_serial().map(|random| match &renewed {
+                Some(renewed) => in_lineage_of(renewed, random),
+                None if is_renewable => random,
+                None => as_unrenewable(random),
+            })
+        };
         let mut issue = Issue {
             time: Time::now(),
             issuer_key_id: self.issuer_key_id(by_oldest)?,

@@ -75,6 +75,18 @@ pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSe
 }
 
 impl Caller {
+    /// Whether its certificate for `id` can renew itself.
+    pub(crate) fn gets_renewable(&self, id: &SpiffeId) -> bool {
+        match self {
+            // A proxy attests its workload again for each certificate.
+            Self::AttestedWorkload(workload) => workload.proxy.host().is_some(),
+            // Each certificate needs a fresh token, so a deleted pod, machine or user gets no more.
+            Self::Pod(_) | Self::Jwt(_) | Self::Login(_) => false,
+            Self::Administrator(_) => is_system(id),
+            Self::Token(_) | Self::Svid(_) | Self::Certificate(..) | Self::Internal => true,
+        }
+    }
+
     /// The serial number of the certificate that the new one descends from.
     fn parent(&self) -> Option<&Serial> {
         match self {
@@ -135,18 +147,11 @@ impl CaLog {
             );
             self.rows.put(batch, row, parent.leaf_index.encode());
         }
-        let is_renewable = match caller {
-            Caller::AttestedWorkload(workload) => {
-                let leaf_index = parent.map_or(record.leaf_index, |parent| parent.leaf_index);
-                delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, leaf_index });
-                // A proxy attests its workload again for each certificate.
-                workload.proxy.host().is_some()
-            }
-            // Each certificate needs a fresh token, so a deleted pod or user gets no more.
-            Caller::Pod(_) | Caller::Jwt(_) | Caller::Login(_) => false,
-            Caller::Administrator(_) => is_system(&record.spiffe_id),
-            Caller::Token(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Internal => true,
-        };
+        if let Caller::AttestedWorkload(workload) = caller {
+            let leaf_index = parent.map_or(record.leaf_index, |parent| parent.leaf_index);
+            delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, leaf_index });
+        }
+        let is_renewable = caller.gets_renewable(&record.spiffe_id);
         record.lineage = Lineage { parent: caller.parent().copied(), delegators, is_renewable };
         Ok(())
     }

@@ -250,6 +250,22 @@ async fn a_renewal_keeps_the_labels_that_the_token_binds() {
 }
 
 #[tokio::test]
+async fn a_certificate_that_needs_a_token_does_not_renew_itself_where_its_record_is_missing() {
+    let setup = TestCa::new();
+    let web = id("shop", "web");
+    let jwt = AttestedJwt { entry: "a".into(), issuer: "a".into(), subject: "a".into(), claims: "{}".into() };
+    let pod = crate::AttestedPod { name: "a".into(), uid: "1".into(), node: String::new() };
+    let restored = TestCa::new();
+    let renews = async |certificate: Certificate| {
+        let IssuedRecord { spiffe_id, serial, .. } = certificate.record;
+        restored.issuer.renew(spiffe_id, Some(serial), csr(), None).await.is_ok()
+    };
+    assert!(renews(joined(&setup, "web", &[]).await).await);
+    assert!(!renews(setup.issuer.issue_to_jwt(web.clone(), jwt, csr(), None).await.unwrap()).await);
+    assert!(!renews(setup.issuer.issue_to_pod(web, pod, csr(), None).await.unwrap()).await);
+}
+
+#[tokio::test]
 async fn the_service_accounts_of_a_host_share_its_limits() {
     let setup = TestCa::with(Limits { certificates_per_minute: 3, ..Limits::default() });
     let host = id("meshstore-hosts", "vm");
