@@ -197,10 +197,11 @@ impl CertificateService {
         let id = csr::spiffe_id(&csr).filter(|id| *id.trust_domain() == trust_domain).ok_or_else(|| {
             Status::unauthenticated("with an OIDC token, the CSR needs a SPIFFE ID of this mesh as its URI SAN")
         })?;
-        // The tokens of unknown issuers cost little, so they do not use up the limit of the workloads behind one NAT.
+        // A token of an unknown issuer takes no cryptography, so it does not count against the limit of its address.
         self.jwts.check_issuer(&id, token)?;
         self.issuer.rate_limit_jwt(from).map_err(status)?;
-        let jwt = self.jwts.attest(&id, token)?;
+        let refused = |status: &Status| info!(spiffe_id = %id, %from, reason = status.message(), "OIDC token rejected");
+        let jwt = self.jwts.attest(&id, token).inspect_err(refused)?;
         let certificate = self.issuer.issue_to_jwt(id.clone(), jwt.clone(), csr, ttl).await.map_err(status)?;
         // If the entry has changed meanwhile, the search for its certificates may have missed this one.
         if self.jwts.attest(&id, token)? != jwt {

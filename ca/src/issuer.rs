@@ -90,8 +90,8 @@ types::limits! {
         /// address with tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
         /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from
-        /// a server. With OIDC tokens, this is for each subject, and a service account gets ten times as many. The CA
-        /// log keeps each for an hour after it expires.
+        /// a server. One subject of an OIDC token can get half of them. The CA log keeps each for an hour after it
+        /// expires.
         pub account_certificates_max: u64 = 10_000,
     }
 }
@@ -173,7 +173,7 @@ pub struct Issuer {
     /// See [`Self::with_admin_of_servers`].
     is_admin_of_servers: bool,
     /// See [`Self::with_jwt_issuer`].
-    issuer_url: Option<String>,
+    discovery_url: Option<String>,
 }
 
 /// A request for a certificate whose caller is authenticated.
@@ -202,7 +202,7 @@ impl Issuer {
             crypto: Semaphore::new(cores),
             bundle_fetched: Mutex::default(),
             is_admin_of_servers: false,
-            issuer_url: None,
+            discovery_url: None,
         }
     }
 
@@ -323,7 +323,7 @@ impl Issuer {
         if serial.as_ref().is_some_and(is_unrenewable) {
             return Err(Rejection::NotRenewable.into());
         }
-        self.rate_limits.check_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
+        self.rate_limits.check_renewal(&self.quota_identity(&id, serial).await?, None, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
         let caller = match serial {
             Some(serial) => Caller::Certificate(id.clone(), serial),

@@ -44,11 +44,14 @@ impl Issuer {
         if audience.iter().any(|one| one.is_empty() || one.len() > AUDIENCE_BYTES_MAX) {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
         }
-        self.rate_limits.check_request(&self.quota_identity(proxy, serial).await?)?;
+        let quota_identity = self.quota_identity(proxy, serial).await?;
+        let certificate = serial.map(|serial| self.ca_log.record(&serial)).transpose()?.flatten();
+        let jwt = certificate.map(|record| self.ca_log.attested_jwt(&record)).transpose()?.flatten();
+        self.rate_limits.check_request(&quota_identity, jwt.as_ref())?;
         let _permit = self.acquire_permit()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let sub = identity.to_string();
-        let iss = self.issuer_url.clone();
+        let iss = self.discovery_url.clone();
         let exp = now + self.limits.jwt_svid_ttl.as_secs();
         let ca = self.ca.clone();
         let to = audience.join(" ");

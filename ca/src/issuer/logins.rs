@@ -24,7 +24,7 @@ impl Issuer {
             return Err(IssueError::Invalid("this user has too many groups or namespaces".to_owned()));
         }
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), service_account(role, name));
-        self.rate_limits.check_renewal(&id, self.limits.login_ttl)?;
+        self.rate_limits.check_renewal(&id, None, self.limits.login_ttl)?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::Login(description), id, csr, None).await
     }

@@ -5,7 +5,6 @@
 //!   each.
 
 use std::{
-    hash::Hash,
     net::IpAddr,
     time::{Duration, Instant},
 };
@@ -19,9 +18,9 @@ use crate::ca_log::RECORD_GRACE;
 
 /// Maximum number of callers that are tracked at once.
 const CALLERS_MAX: usize = 10_000;
-/// All subjects of an OIDC token together get this many times the limit of one. A subject may be a whole autoscaling
-/// group, and a CI system has a subject for each branch.
-const SUBJECTS_FACTOR: u64 = 10;
+/// One subject of an OIDC token may have this fraction of its service account's certificates. It is large, because the
+/// machines of an autoscaling group often have the same subject.
+const SUBJECT_DIVISOR: u64 = 2;
 const MINUTE: Duration = Duration::from_mins(1);
 
 /// The sender of a request.
@@ -39,8 +38,6 @@ pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
     /// Seconds for which the CA log keeps records.
     records: Mutex<RateLimiter<Requester>>,
-    /// The same for all subjects of an identity.
-    records_of_subjects: Mutex<RateLimiter<SpiffeId>>,
 }
 
 impl IssueRateLimits {
@@ -50,11 +47,6 @@ impl IssueRateLimits {
         Self {
             requests: Mutex::new(RateLimiter::new(limits.certificates_per_minute, MINUTE, CALLERS_MAX)),
             records: Mutex::new(RateLimiter::new(seconds, retention, CALLERS_MAX)),
-            records_of_subjects: Mutex::new(RateLimiter::new(
-                seconds.saturating_mul(SUBJECTS_FACTOR),
-                retention,
-                CALLERS_MAX,
-            )),
         }
     }
 
@@ -63,48 +55,43 @@ impl IssueRateLimits {
         let network = host_prefix(address);
         let now = Instant::now();
         let taken = self.requests.lock().take(&Requester::Address(network), 1, now);
-        taken.map_err(|wait| too_many(format!("{address} sends too many join tokens"), wait, "certificates-per-minute"))
+        taken.map_err(|wait| too_many(format!("{address} sends too many tokens"), wait, "certificates-per-minute"))
     }
 
-    /// Applies the rate limit to a request by this identity that adds no CA log record.
-    pub(super) fn check_request(&self, id: &SpiffeId) -> Result<(), IssueError> {
-        self.take_request(&Requester::Identity(id.clone()), id)
+    /// Applies the rate limit to a request by this identity that adds no CA log record. If the caller has joined by a
+    /// `jwt`, the request counts for its subject, so that one machine cannot use up the limit of its group.
+    pub(super) fn check_request(&self, id: &SpiffeId, jwt: Option<&AttestedJwt>) -> Result<(), IssueError> {
+        let requester = jwt.map_or_else(|| Requester::Identity(id.clone()), |jwt| Requester::subject(id, jwt));
+        let taken = self.requests.lock().take(&requester, 1, Instant::now());
+        taken.map_err(|wait| too_many(format!("{id} requests too many certificates"), wait, "certificates-per-minute"))
     }
 
     /// Applies the rate limits to a renewal by this identity, for a certificate with this lifetime.
-    pub(super) fn check_renewal(&self, id: &SpiffeId, ttl: Duration) -> Result<(), IssueError> {
-        self.check_request(id)?;
+    pub(super) fn check_renewal(
+        &self,
+        id: &SpiffeId,
+        jwt: Option<&AttestedJwt>,
+        ttl: Duration,
+    ) -> Result<(), IssueError> {
+        self.check_request(id, jwt)?;
         if id.is_administrator() {
-            Ok(())
-        } else {
-            take_record(&self.records, &Requester::Identity(id.clone()), id, ttl)
+            return Ok(());
         }
-    }
-
-    /// Applies the limits of a renewal to each subject, so that one machine cannot use up those of its group.
-    pub(super) fn check_subject(&self, id: &SpiffeId, jwt: &AttestedJwt, ttl: Duration) -> Result<(), IssueError> {
-        let hash = Sha256::new().chain_update(&jwt.issuer).chain_update([0]).chain_update(&jwt.subject).finalize();
-        let subject = Requester::Subject(id.clone(), hash.into());
-        self.take_request(&subject, id)?;
-        take_record(&self.records, &subject, id, ttl)?;
-        take_record(&self.records_of_subjects, id, id, ttl)
-    }
-
-    fn take_request(&self, requester: &Requester, id: &SpiffeId) -> Result<(), IssueError> {
-        let taken = self.requests.lock().take(requester, 1, Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} requests too many certificates"), wait, "certificates-per-minute"))
+        let seconds = (ttl + RECORD_GRACE).as_secs();
+        let now = Instant::now();
+        let mut records = self.records.lock();
+        let taken =
+            jwt.map_or(Ok(()), |jwt| records.take(&Requester::subject(id, jwt), seconds * SUBJECT_DIVISOR, now));
+        let taken = taken.and_then(|()| records.take(&Requester::Identity(id.clone()), seconds, now));
+        taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
     }
 }
 
-/// Counts the time for which the CA log keeps the record of a certificate for `id`.
-fn take_record<K: Clone + Eq + Hash>(
-    limiter: &Mutex<RateLimiter<K>>,
-    key: &K,
-    id: &SpiffeId,
-    ttl: Duration,
-) -> Result<(), IssueError> {
-    let taken = limiter.lock().take(key, (ttl + RECORD_GRACE).as_secs(), Instant::now());
-    taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
+impl Requester {
+    fn subject(id: &SpiffeId, jwt: &AttestedJwt) -> Self {
+        let hash = Sha256::new().chain_update(&jwt.issuer).chain_update([0]).chain_update(&jwt.subject).finalize();
+        Self::Subject(id.clone(), hash.into())
+    }
 }
 
 fn too_many(what: String, wait: Duration, limit: &'static str) -> IssueError {
@@ -118,7 +105,7 @@ mod tests {
 
     #[test]
     fn each_subject_has_its_own_limit_and_all_have_a_total() {
-        let limits = Limits { account_certificates_max: 2, ..Limits::default() };
+        let limits = Limits { account_certificates_max: 4, ..Limits::default() };
         let rate_limits = IssueRateLimits::new(&limits);
         let issued = |subject: u64| {
             let jwt = AttestedJwt {
@@ -127,9 +114,10 @@ mod tests {
                 subject: subject.to_string(),
                 claims: "{}".into(),
             };
-            (0..30).filter(|_| rate_limits.check_subject(&id("shop", "web"), &jwt, limits.svid_ttl).is_ok()).count()
+            (0..30)
+                .filter(|_| rate_limits.check_renewal(&id("shop", "web"), Some(&jwt), limits.svid_ttl).is_ok())
+                .count()
         };
-        assert!((0..SUBJECTS_FACTOR).all(|subject| issued(subject) == 2));
-        assert_eq!(issued(SUBJECTS_FACTOR), 0);
+        assert_eq!([1, 2, 3].map(issued), [2, 2, 0]);
     }
 }

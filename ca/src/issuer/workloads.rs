@@ -19,7 +19,7 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let quota_identity = self.quota_identity(&attestation.proxy, Some(attestation.serial)).await?;
-        self.rate_limits.check_renewal(&quota_identity, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.check_renewal(&quota_identity, None, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }
@@ -38,7 +38,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rate_limits.check_renewal(&identity, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.check_renewal(&identity, None, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::Pod(pod), identity, csr, ttl).await
     }
@@ -52,7 +52,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rate_limits.check_subject(&identity, &jwt, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.check_renewal(&identity, Some(&jwt), self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::Jwt(jwt), identity, csr, ttl).await
     }
