@@ -105,7 +105,8 @@ fn keys(members: &[ObservedMember]) -> CheckResult {
     let responding = members.iter().filter(|member| !member.version.is_empty());
     let (external, local): (Vec<_>, Vec<_>) = responding.partition(|member| member.has_external_kek);
     if local.is_empty() {
-        return CheckResult::ok("keys", "the CA's keys are encrypted with a key from outside the data directories");
+        let message = "each member that responds encrypts the CA's keys with a key from outside its data directory";
+        return CheckResult::ok("keys", message);
     }
     if external.is_empty() {
         let message = "without --kek-file, a copy of a server's data directory gives the CA's keys: protect its disks \

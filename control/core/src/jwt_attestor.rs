@@ -128,6 +128,10 @@ fn verify(token: &str, jwt: &JwtAttestation, snapshot: &Snapshot) -> Result<(), 
     let jwks: JwkSet = jwks.and_then(|jwks| serde_json::from_str(jwks).ok()).ok_or_else(|| {
         Status::unavailable("the servers have not fetched the keys of the token's issuer yet: their log says why")
     })?;
+    // OIDC Core 1.0 requires this in section 10.1. It also bounds the work for one token.
+    if header.kid.is_none() && jwks.keys.len() > 1 {
+        return Err(refused("its header lacks kid, although its issuer has several keys"));
+    }
     // With a symmetric key, each reader of the JWKS could sign.
     let public = jwks.keys.iter().filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
     let mut named = public.filter(|key| header.kid.is_none() || key.common.key_id == header.kid).peekable();

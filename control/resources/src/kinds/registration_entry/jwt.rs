@@ -105,8 +105,9 @@ impl JwtAttestation {
                 }
                 _ => false,
             };
-            // Google signs tokens for accounts whose owner has not proven the address.
-            let is_unverified = pointer == "/email" && claims["email_verified"] == false;
+            // Google signs tokens for accounts whose owner has not proven the address. Cognito says so by a string.
+            let verified = &claims["email_verified"];
+            let is_unverified = pointer == "/email" && (*verified == false || *verified == "false");
             (!is_equal || is_unverified)
                 .then(|| format!("its claim {name} is missing, unverified or has another value"))
         })
