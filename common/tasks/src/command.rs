@@ -6,14 +6,17 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt, future::try_join};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     process::Command,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 const TIMEOUT: Duration = Duration::from_mins(1);
+/// How long the pipes are read after the command has exited. A daemon that it has started may keep them open.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
 const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 
 /// Why a command has given no output.
@@ -42,11 +45,17 @@ pub async fn command_output(mut command: Command, input: &[u8]) -> Result<Vec<u8
         // If the command has exited already, its status says why.
         let _ = stdin.write_all(input).await;
     }
+    let mut output = Vec::new();
+    let mut errors = Vec::new();
     let finished = async {
-        let (output, errors) = tokio::try_join!(read(child.stdout.take()), read(child.stderr.take()))?;
-        io::Result::Ok((child.wait().await?, output, errors))
+        let reading = try_join(read(child.stdout.take(), &mut output), read(child.stderr.take(), &mut errors));
+        tokio::select! {
+            result = reading => { result?; }
+            () = child.wait().then(|_| sleep(DRAIN_TIME)) => {}
+        }
+        child.wait().await
     };
-    let (status, output, errors) = timeout(TIMEOUT, finished).await.map_err(|_| CommandError::Timeout)??;
+    let status = timeout(TIMEOUT, finished).await.map_err(|_| CommandError::Timeout)??;
     group.0 = None;
     if status.success() {
         return Ok(output);
@@ -64,12 +73,12 @@ impl Drop for KillOnDrop {
     }
 }
 
-async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+/// `bytes` keeps what was read if this is cancelled.
+async fn read(pipe: Option<impl AsyncRead + Unpin>, bytes: &mut Vec<u8>) -> io::Result<()> {
     if let Some(pipe) = pipe {
-        pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
+        tokio::io::copy(&mut pipe.take(OUTPUT_BYTES_MAX), bytes).await?;
     }
-    Ok(bytes)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -87,6 +96,7 @@ mod tests {
         assert_eq!(shell("cat").await, Ok(b"csr".to_vec()));
         assert_eq!(shell("echo Vault is sealed >&2; exit 2").await, Err("exit status: 2: Vault is sealed".to_owned()));
         assert!(shell("yes").await.is_err());
+        assert_eq!(shell("(while printf . >&2; do sleep 0.1; done) & printf token").await, Ok(b"token".to_vec()));
     }
 
     #[tokio::test(start_paused = true)]
