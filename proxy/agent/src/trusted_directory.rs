@@ -12,7 +12,7 @@
 use std::{
     fs::{self, DirBuilder, Metadata},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{self, Path, PathBuf},
 };
 
@@ -78,7 +78,12 @@ fn walk(path: &Path, mode: Option<u32>) -> io::Result<()> {
 }
 
 fn find_or_create(path: &Path, mode: Option<u32>) -> io::Result<Metadata> {
-    let created = mode.map_or(Ok(()), |mode| DirBuilder::new().mode(mode).create(path));
+    let create = |mode| {
+        DirBuilder::new().mode(mode).create(path)?;
+        // The umask must not lock out an application that runs as another user.
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+    };
+    let created = mode.map_or(Ok(()), create);
     match created {
         Err(error) if fs::symlink_metadata(path).is_err() => Err(error),
         _ => fs::symlink_metadata(path),
