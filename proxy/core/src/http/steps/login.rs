@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use filters::{BearerLogin, DenialReason, LocalReply, LoggedIn, Login, RequestView, is_preflight};
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
-    header::{CACHE_CONTROL, LOCATION},
+    header::{ACCEPT, CACHE_CONTROL, LOCATION},
 };
 use memchr::memmem::Finder;
 use message::{
@@ -138,10 +138,7 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
         head.extensions.insert(BearerLogin { restrict_claims: oidc::without_user_info, verified: None });
         return Ok(());
     }
-    // A script cannot show the provider's page, and a redirect would lose the body of a form.
-    let is_navigation = [Method::GET, Method::HEAD].contains(&head.method)
-        && head.headers.get_str(SEC_FETCH_MODE).is_none_or(|mode| mode == "navigate");
-    if is_navigation && session.as_ref().is_none_or(|session| session.prefers_new_login(&login)) {
+    if is_navigation(head) && session.as_ref().is_none_or(|session| session.prefers_new_login(&login)) {
         let uri = filters::OriginalPath::target_of(head);
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let started = Box::pin(browser.start(&login, target)).await;
@@ -153,6 +150,19 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     let session = session.ok_or_else(|| Failure::Filter(Box::new(login.denial())))?;
     session.attach(login, browser.cookies.changes, head);
     Ok(())
+}
+
+/// Whether a browser loads a page by this request. No other request is redirected to the identity provider: a script
+/// cannot show the provider's page, and a redirect would lose the body of a form.
+fn is_navigation(head: &RequestHead) -> bool {
+    // Browsers send `Sec-Fetch-Mode` only to HTTPS and to loopback, and programs such as curl and Git never send it.
+    // Those programs accept `*/*`, whereas a browser names `text/html` for a page.
+    let accepts_html = || {
+        let mut ranges = head.headers.get_all(ACCEPT).flat_map(|header| header.split(|byte| b",;".contains(byte)));
+        !head.headers.contains(ACCEPT) || ranges.any(|range| range.trim_ascii().eq_ignore_ascii_case(b"text/html"))
+    };
+    [Method::GET, Method::HEAD].contains(&head.method)
+        && head.headers.get_str(SEC_FETCH_MODE).map_or_else(accepts_html, |mode| mode == "navigate")
 }
 
 fn presents_jwt(connection: &HttpConnection, head: &RequestHead, login: &Login) -> bool {
@@ -258,6 +268,24 @@ mod tests {
             request.snapshot = Arc::new(snapshot);
             pass(&mut request, &[super::super::route::find, authenticate]).await;
             assert_eq!(request.head.headers.get_str(COOKIE), Some(expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_browser_that_loads_a_page_is_redirected() {
+        for (method, headers, expected) in [
+            ("GET", "\nsec-fetch-mode: navigate\naccept: */*", true),
+            ("GET", "\nsec-fetch-mode: cors\naccept: text/html", false),
+            ("POST", "\nsec-fetch-mode: navigate\naccept: text/html", false),
+            ("GET", "", true),
+            ("GET", "\naccept: application/xml;q=0.9, Text/HTML;q=0.8", true),
+            ("GET", "\naccept: image/png\naccept: text/html", true),
+            ("GET", "\naccept: */*", false),
+            ("GET", "\naccept: application/json", false),
+        ] {
+            let head = format!("{method} / HTTP/1.1\nhost: a{headers}");
+            let request = exchange(TestListener::gateway().connection(), &head);
+            assert_eq!(is_navigation(&request.head), expected, "{head}");
         }
     }
 
