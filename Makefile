@@ -92,7 +92,7 @@ else
 	$(nextest)
 endif
 
-KUBERNETES_SUITES := smoke book behaviours ingress istio-gateway istio-migration tenants multi-cluster node-agent node-faults dual-stack ipv6 proxyless servers chart company day-two store
+KUBERNETES_SUITES := smoke book tutorial behaviours ingress istio-gateway istio-migration tenants multi-cluster node-agent node-faults dual-stack ipv6 proxyless servers chart company day-two store
 
 test-all: ## Both tiers, and the suites on Kubernetes except conformance and scale
 	$(MAKE) test

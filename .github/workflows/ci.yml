@@ -86,12 +86,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [smoke, book, behaviours, ingress, istio-gateway, istio-migration, tenants, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, company, day-two, store]
+        suite: [smoke, book, tutorial, behaviours, ingress, istio-gateway, istio-migration, tenants, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, company, day-two, store]
     runs-on: ${{ vars.KUBERNETES_RUNNER }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
-      - run: scripts/setup.sh test
+      - run: scripts/setup.sh ${{ matrix.suite == 'tutorial' && 'test-all' || 'test' }}
       - run: make test-kubernetes SUITE=${{ matrix.suite }}

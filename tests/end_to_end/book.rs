@@ -11,6 +11,7 @@
 mod metrics;
 mod readme;
 mod tasks;
+mod tutorial;
 mod two_hosts;
 
 use std::path::{Path, PathBuf};

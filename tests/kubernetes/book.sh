@@ -21,7 +21,7 @@ finish() {
   local status=$?
   [ -z "$BACKGROUND" ] || kill "$BACKGROUND" || true
   # After a failure, the page has not stopped its `kubectl port-forward`.
-  ((status == 0)) || bash -c 'source variables; kill $PORT_FORWARD' 2>/dev/null || true
+  ((status == 0)) || bash -c 'source variables; kill $PORT_FORWARD $TRAFFIC' 2>/dev/null || true
   ((status == 0)) || { cat output; kubectl get pods -A -o wide; kubectl -n meshstore-system logs meshstore-0 --tail 50; } >&2 || true
   rm -rf "$WORK"
 }

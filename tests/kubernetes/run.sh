@@ -83,6 +83,7 @@ start_cluster() { # DIR FLAG...
       cluster image $SERVER_IMAGE "$KUBE_DIR/state/server"
       "$HERE/istio-migration/images.sh"
       ;;
+    tutorial) "$HERE/tutorial/images.sh" ;;
     proxyless)
       export GRPC_IMAGE=grpc-echo:local
       go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
@@ -112,6 +113,11 @@ run_conformance() { # REPORT FLAG...
 }
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
+if [[ $SUITE == tutorial && -z ${KUBECONFIG:-} ]]; then
+  export GITEA=$HOME/.cache/meshstore/bin/gitea INITDB
+  INITDB=$(compgen -G '/usr/lib/postgresql/*/bin/initdb' | tail -n 1) && [ -x "$GITEA" ] ||
+    skip "the suite tutorial needs Gitea and PostgreSQL, which 'make setup-test-all' installs"
+fi
 if [ "${KUBECONFIG:-}" ]; then
   [[ $SUITE != @(chart|company|day-two|dual-stack|ipv6|istio-migration|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }

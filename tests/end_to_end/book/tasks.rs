@@ -49,13 +49,18 @@ async fn grpc_api() {
 
 async fn follow(task: &str) {
     let Some(host) = Host::new(User::Nobody) else { return };
-    for (info, text) in blocks(task) {
+    save_files(&host, task);
+    let output = run_with_sample(&host, &text_of(task, "sh")).await;
+    check_output(&text_of(task, "text"), &output);
+}
+
+/// Writes the files that a page tells its reader to save.
+pub(super) fn save_files(host: &Host, page: &str) {
+    for (info, text) in blocks(page) {
         if let Some(name) = info.strip_prefix("yaml ") {
             host.write(name, &format!("{text}\n"));
         }
     }
-    let output = run_with_sample(&host, &text_of(task, "sh")).await;
-    check_output(&text_of(task, "text"), &output);
 }
 
 /// The lines that a page shows are in the output, in their order.
