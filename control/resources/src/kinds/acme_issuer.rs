@@ -17,6 +17,15 @@ message! {
     ///
     /// A Gateway names it in the annotation `meshstore.io/acme-issuer`. It must be in the Gateway's namespace, or in
     /// the root namespace. By using it you agree to the CA's terms of service.
+    ///
+    /// The control plane orders one certificate for each Secret that the Gateway names, and renews it after two thirds
+    /// of its lifetime. If an order fails, the current certificate stays in use. A host that keeps failing validation
+    /// is left out. A Secret that you have applied is never overwritten. Without the annotation or the issuer, the
+    /// Secret stays but is not renewed.
+    ///
+    /// The client uses only the HTTP-01 challenge, so it gets no wildcards. It does not serve an Ingress, a
+    /// `ListenerSet`, or a Secret in another namespace. A pending challenge is exempt from the gateway's policies and
+    /// its limits on requests.
     AcmeIssuer {
         /// The `https` URL of the ACME directory. Default: that of Let's Encrypt.
         server: String,

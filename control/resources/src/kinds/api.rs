@@ -30,6 +30,18 @@ message! {
     /// Once a product names a host, every gateway denies all requests to that host except for anonymous operations and
     /// the operations of the client's products: with status 401 without a valid credential, and else with 403. The
     /// application gets the headers `x-api-client` and `x-api-product`, and not the key.
+    ///
+    /// Deleting the last product of a host opens that host to all clients. To close an API, delete its routes first, or
+    /// keep a product with `operations: []`. A product for a wildcard opens all hosts below it to its clients, also
+    /// those with products of their own, unless all of these have `operations: []`.
+    ///
+    /// Products apply only at gateways, so callers in the mesh need no key. A gateway applies each
+    /// `AuthorizationPolicy` before it checks the key. A `RateLimit` by `remote.ip` also comes before that check, so it
+    /// throttles invalid keys. A sidecar removes `x-api-client` and `x-api-product` unless a gateway has sent them by
+    /// mTLS.
+    ///
+    /// Responses get `Vary` with the key's header. Behind a CDN that ignores `Vary`, mark them as private. A gateway
+    /// that is killed loses the usage that it has not reported, normally its last second.
     ApiProduct {
         /// Required. Host names, or `*.SUFFIX`.
         hosts: Vec<String>,

@@ -33,6 +33,11 @@ message! {
     /// whatever is not denied; with one, it accepts only what an `ALLOW` rule matches. A denied request gets status
     /// 403, and a denied connection is closed. With the annotation `istio.io/dry-run: "true"`, a policy is evaluated
     /// and reported but not enforced.
+    ///
+    /// The built-in proxy fails closed on ambiguous paths. A `DENY` rule for `/admin/*` also matches `/%2Fadmin/x` and
+    /// `/admin;v=1/x`. An `ALLOW` rule for `/public/*` does not match `/public/..%2Fadmin`. Some gaps remain. `/ADMIN`
+    /// and `/admin/` differ from `/admin`, and conditions on the header `:path` are compared literally. An `ALLOW` rule
+    /// for `*.css` admits `/admin%3B.css`, which is `/admin` for a Tomcat behind a proxy that decodes paths.
     AuthorizationPolicy {
         /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
         /// whole mesh.

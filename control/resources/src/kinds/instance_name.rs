@@ -15,6 +15,14 @@ message! {
     /// The resource has that name. A workload creates and updates it when it registers, if it has a `--name`; it is
     /// then deleted with its Service. Apply one for an instance that has never run: that stays as it is until you
     /// delete it.
+    ///
+    /// While an instance runs, its name resolves to its real address for callers under `meshstore run` in its own
+    /// namespace. It resolves to a virtual IP if another workload on its host has the same port, if the Service maps
+    /// the port to another number, or if the address is IPv6. In those cases, configure clustered software with names
+    /// throughout. For Redis Sentinel, set `resolve-hostnames`, `announce-hostnames` and `replica-announce-ip`.
+    ///
+    /// Delete the resource when you move that server out of the mesh, because callers are refused at its address until
+    /// then.
     InstanceName {
         /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Sidecars of
         /// its namespace refuse connections to it meanwhile. Default: a virtual IP.

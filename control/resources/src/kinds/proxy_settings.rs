@@ -41,6 +41,9 @@ message! {
     /// If several apply to a workload, the most specific one that sets a field wins: one that selects workloads, then
     /// that of the namespace, then that of `istio-system`. Of equally specific ones, the oldest wins. Header operations
     /// accumulate, and those of the most specific one run last.
+    ///
+    /// If a member cannot read a stored `ProxySettings`, for example one of a later release, its workloads deny all
+    /// requests.
     ProxySettings {
         /// The workloads that the settings apply to. Default: all workloads of the namespace; in `istio-system`, of the
         /// whole mesh.
@@ -102,6 +105,9 @@ message! {
 
 message! {
     /// Response compression, as by Envoy's compressor filter.
+    ///
+    /// gRPC, event streams, partial content, and responses with `Content-Encoding` or `Cache-Control: no-transform`
+    /// stay unchanged. The `ETag` of a compressed response becomes weak.
     Compression {
         /// The algorithms to offer. The first is preferred if the client accepts several equally. An empty list turns
         /// compression off. Default: `gzip`.

@@ -27,6 +27,17 @@ message! {
     ///
     /// A request beyond it gets status 429 with `Retry-After`, a gRPC call `RESOURCE_EXHAUSTED`, and a connection is
     /// closed. A request has to pass all limits that match it. What an `AuthorizationPolicy` denies is not counted.
+    ///
+    /// A client can choose its headers, and so get a new bucket of `request.headers[NAME]` for each request. Add a
+    /// limit by address or identity. To limit a path, name it in `rules` and not by `routes`, because `/login;x` evades
+    /// the route of `/login`. A restart of a proxy refills its `Local` buckets.
+    ///
+    /// A `Global` limit holds for one cluster. Proxies lease its tokens ahead of time, so it may allow slightly less
+    /// than the limit. After a failover of the control plane, it may grant the tokens of the last second again.
+    ///
+    /// While the control plane is unavailable, each proxy enforces its share of a `Global` limit: four gateways each
+    /// allow a quarter. A proxy that has never leased tokens allows the whole limit. If a sidecar or a killed gateway
+    /// restarts during the outage, it allows a whole quota again.
     RateLimit {
         /// The workloads or gateways that enforce it. Default: all of the namespace; in `istio-system`, of the whole
         /// mesh.

@@ -27,6 +27,13 @@ message! {
     /// A request with an invalid JWT is rejected. A request without one passes, unless a rule has `presence: REQUIRED`
     /// or an `AuthorizationPolicy` asks for `requestPrincipals`. The rules of all policies that apply to a workload are
     /// combined.
+    ///
+    /// If the issuer does not respond, its last keys stay in use. The control plane fetches no JWKS from its own host
+    /// or a cloud's metadata service, unless the limit `jwks-local-addresses` allows that. Do not use symmetric keys,
+    /// because proxies and clients of the store can read them and could sign tokens.
+    ///
+    /// An issuer can leave a claim out and list it in `_claim_names`, as Entra ID does for more than 200 groups. A
+    /// `DENY` policy's condition on such a claim matches.
     RequestAuthentication {
         /// The workloads that the policy applies to. Default: all workloads of the namespace; in `istio-system`, of the
         /// whole mesh.

@@ -34,6 +34,9 @@ message! {
     ///
     /// It splits the traffic of all routes that name no subset between two values of the label `version`. Workloads of
     /// other versions get none. A change of `stable` or `canary` starts it again.
+    ///
+    /// TCP connections are split too, but not analyzed. Open connections and streams stay with their version, also
+    /// after a rollback. Callers without a proxy or in another cluster are not split.
     Rollout {
         /// Required. The version that serves the traffic now.
         stable: String,
@@ -62,6 +65,14 @@ message! {
 
 message! {
     /// Both versions are compared by the requests that they have served in the current step.
+    ///
+    /// The canary is rolled back as soon as it exceeds a threshold with statistical significance. A step passes after
+    /// its duration if both versions have `minRequests`, and the canary is within all thresholds. Otherwise the step
+    /// continues until `progressDeadline`.
+    ///
+    /// Errors are 5xx responses, gRPC's server errors, and missing, truncated or hung responses. A step also does not
+    /// pass if the canary's share of 4xx responses or of redirects is 10 percentage points higher. Differences of
+    /// latency below 10 ms are ignored. The analysis cannot use your own metrics.
     RolloutAnalysis {
         /// The requests that each version needs before a step passes. Default: 50.
         min_requests: Option<u32>,

@@ -25,6 +25,11 @@ message! {
     /// The entries of a namespace for one host are merged: each adds its ports, addresses and endpoints. They need the
     /// same `resolution`, `exportTo` and `subjectAltNames`. With `DNS`, all or none of them need endpoints, and with
     /// `DNS_ROUND_ROBIN` the same endpoint. Otherwise the oldest applies.
+    ///
+    /// Unlike in Istio, an entry for TCP without `addresses` claims only its own hosts, not all traffic to its port.
+    /// SNI and `Host` select an entry only if DNS gives that name the address that the application has connected to.
+    ///
+    /// Under `REGISTRY_ONLY`, deleting an entry closes the open connections to its hosts within a second.
     ServiceEntry {
         /// Required. DNS names, or wildcards such as `*.example.com`.
         hosts: Vec<String>,

@@ -16,6 +16,10 @@ message! {
     ///
     /// A mesh has at most one, with the name `default`. This resource names the groups of administrators and viewers.
     /// The field `groups` of an `EditorGrant` names the groups of editors. A person without such a group cannot log in.
+    ///
+    /// A login lasts 12 hours by default. If you take a group's access away in the mesh, its logins are revoked within
+    /// seconds. If you remove a person at the provider, its logins are revoked within 15 minutes. That needs a refresh
+    /// token, and a provider that responds. Otherwise use `meshstore identity revoke`.
     SingleSignOn {
         /// Required. The provider, and the mesh's client. Its redirect URI is `dashboardUrl` with the path
         /// `/v1/login/callback`.

@@ -16,6 +16,9 @@ message! {
     ///
     /// It is valid only in the root namespace. While a grant exists, applications reach etcd's API at
     /// `store.meshstore-system:2379`. Grants may overlap. Deleting a grant deletes no keys.
+    ///
+    /// An application cannot compact or administer the store. The members compact the history, so a client that watches
+    /// from an old revision must handle that, as with etcd. Proxyless gRPC and peer clusters cannot call this Service.
     StoreGrant {
         /// Required. The prefix of the keys, such as `/service/`. It cannot cover the mesh's own keys, which start with
         /// `/mesh/`.
@@ -32,6 +35,9 @@ message! {
 
 message! {
     /// The limits of a grant. Except for `bytes`, a service account with several grants gets the sum of their limits.
+    ///
+    /// A call beyond a limit fails with `ResourceExhausted`. Keep the sum of all `bytes` below half of the store's
+    /// quota. Nothing checks that sum, and applications that fill the quota block each other's writes.
     StoreGrantLimits {
         /// The total size of the keys with the prefix. Each key counts its length, its current value and 128 bytes.
         /// Default: 16777216, which is 16 MiB.

@@ -236,6 +236,13 @@ message! {
 
 message! {
     /// Selects the requests and connections to log.
+    ///
+    /// The expression may use Envoy's attributes that begin with `request`, `response`, `connection`, `source`,
+    /// `destination`, `upstream` or `xds`. It may call `has`, `size`, `contains`, `startsWith`, `endsWith`, `matches`
+    /// and the type conversions.
+    ///
+    /// An attribute can be absent, as `response.code` is for a TCP connection. In the built-in proxy, `!=` is true for
+    /// an absent attribute, and every other test of it is false.
     LogFilter {
         /// Required. A CEL expression that must be true, such as `response.code >= 400`.
         expression: String,

@@ -36,6 +36,14 @@ message! {
     ///
     /// The tenants of a namespace may have 16 scripts, with 128 KiB in total. A proxy has a copy of a script for each
     /// filter chain, and the copies of tenants' scripts may take 4 MiB.
+    ///
+    /// A script has no files, and no network except `httpCall`. At a sidecar, it can call only the hosts that the
+    /// workload can. It cannot set a header that identifies the client, such as `x-forwarded-for`. If it changes the
+    /// method, the path or the host, the policies before it must also allow the changed request. It can change other
+    /// headers and the body after authorization.
+    ///
+    /// A script runs when a request begins, so a new script closes no open stream. At a gateway, a route may rewrite
+    /// the path after all scripts.
     TrafficExtension {
         /// The workloads that run the script. Default: all workloads of the namespace; in `istio-system`, of the whole
         /// mesh.

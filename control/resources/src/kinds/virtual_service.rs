@@ -268,6 +268,9 @@ message! {
 
 message! {
     /// A retry policy.
+    ///
+    /// Without a policy, a proxy retries twice if no server can have processed the request. It also resends an
+    /// idempotent request once if its pooled connection closes. Istio's default retries more.
     HttpRetry {
         /// Maximum number of retries after the first attempt, up to 100. Default: 0, which turns retries off.
         attempts: u32,

@@ -69,6 +69,12 @@ message! {
 
 message! {
     /// Routes all UDP datagrams of a listener to the UDP ports of Services.
+    ///
+    /// The datagrams from one address and port form a session, which stays with one endpoint. The gateway's policies
+    /// and limits treat a session as a TCP connection, but a client can forge its source address.
+    ///
+    /// UDP has no mTLS. The endpoint gets plaintext from the gateway, and its sidecar is not involved. Protect the port
+    /// with a `NetworkPolicy` or a firewall.
     UdpRoute {
         /// Up to 32 Gateways or listener sets to attach to. Without any, the route has no effect.
         parent_refs: Vec<ParentRef>,

@@ -111,6 +111,17 @@ message! {
 
 message! {
     /// How long a response of the authorization service is used for equal check requests of the same client.
+    ///
+    /// A revoked credential works until its entry expires: for `ttl`, and during an outage for `staleIfError` more. Do
+    /// not cache a service that counts requests, or that accepts a credential only once.
+    ///
+    /// The key covers the identities of the workload and its client, and all that the service gets. With a cache, the
+    /// service does not get the request's time, ID, source port or tracing headers.
+    ///
+    /// Allows and denials are cached, and errors are not. Neither is a response with `Set-Cookie`, `no-store`,
+    /// `no-cache` or `private`. An entry ends at the response's `max-age`, and when a JWT in `Authorization` expires.
+    /// The proxies of one service account share their allows through the control plane, so its workloads must trust
+    /// each other.
     ExtAuthzCache {
         /// Required. How long a cached response is used instead of calling the service, up to `1h`.
         ttl: Option<GoDuration>,
