@@ -26,7 +26,8 @@ message! {
 }
 
 message! {
-    /// A request is good if its status is below 500 and, for gRPC, its gRPC status is `OK`.
+    /// A request is good if its status is below 500. A gRPC call is good with `OK` or a client error, such as
+    /// `NOT_FOUND`.
     Availability {
         /// Required. The percentage of good requests, above 0 and below 100, such as 99.9.
         target: f64,
