@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use clap::{Arg, Command};
+use clap::{Arg, Command, builder::PossibleValue};
 
 /// Headings of flags that many commands have. Each is printed once, for the command that follows it here.
 const SHARED: [(&str, &str); 3] = [
@@ -10,6 +10,9 @@ const SHARED: [(&str, &str); 3] = [
     ("Connection and output", "meshstore get"),
     ("Logging", "meshstore server"),
 ];
+
+/// The values of `--output`.
+const FORMATS: [&str; 4] = ["table", "wide", "yaml", "json"];
 
 /// Compares a generated page with the file, or with `UPDATE_DOCS` writes it.
 pub(super) fn assert_is_current(page: &str, generated: &str) {
@@ -54,7 +57,12 @@ fn section(command: &Command, path: &str) -> String {
     let mut command = command.mut_args(|flag| {
         let is_hidden = flag.is_hide_set() || elsewhere(&flag).is_some();
         let takes_value = flag.get_action().takes_values();
-        flag.hide(is_hidden).hide_env_values(takes_value)
+        let flag = flag.hide(is_hidden).hide_env_values(takes_value);
+        // Most commands have these formats, whose names need no description.
+        if takes_value && flag.get_possible_values().iter().map(PossibleValue::get_name).eq(FORMATS) {
+            return flag.value_name("table|wide|yaml|json").hide_possible_values(true);
+        }
+        flag
     });
     let help = command.render_long_help().to_string();
     let trimmed: Vec<_> = help.lines().map(str::trim_end).collect();

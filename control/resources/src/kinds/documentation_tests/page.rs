@@ -24,6 +24,8 @@ pub(super) struct Page {
     root_path: &'static str,
     root: Message,
     unsupported: &'static [Unsupported],
+    /// A kind that has most of the same nested types. This page links to those types, instead of repeating them.
+    sibling: Option<Kind>,
 }
 
 /// A nested type, with the path of each field that has it.
@@ -57,6 +59,11 @@ impl Page {
             root_path: if kind.has_no_spec() { "" } else { "spec" },
             root,
             unsupported: kind.unsupported(),
+            sibling: match kind {
+                Kind::GrpcRoute => Some(Kind::HttpRoute),
+                Kind::ListenerSet => Some(Kind::KubernetesGateway),
+                _ => None,
+            },
         }
     }
 
@@ -70,6 +77,7 @@ impl Page {
             root_path: "data.mesh",
             root,
             unsupported: MeshConfig::UNSUPPORTED,
+            sibling: None,
         }
     }
 
@@ -90,7 +98,13 @@ impl Page {
         }
         let mut sections = Vec::new();
         collect_sections(&self.root, self.root_path, &mut sections);
-        parts.extend(sections.iter().map(Section::render));
+        let sibling = self.sibling.map(Self::of_kind);
+        let mut elsewhere = Vec::new();
+        if let Some(sibling) = &sibling {
+            collect_sections(&sibling.root, sibling.root_path, &mut elsewhere);
+        }
+        let is_own = |section: &&Section<'_>| elsewhere.iter().all(|other| other.name != section.name);
+        parts.extend(sections.iter().filter(is_own).map(Section::render));
         if !self.unsupported.is_empty() {
             let location = |name: &str| {
                 if name == self.root.name {
@@ -102,7 +116,9 @@ impl Page {
             let table = unsupported_table(["In", "Field or value"], self.unsupported, location);
             parts.push(format!("## Unsupported fields\n\n{table}"));
         }
-        parts.join("\n")
+        let into_sibling = sibling.as_ref().map(|sibling| format!("({}#", sibling.file)).unwrap_or_default();
+        let links = elsewhere.iter().map(|section| link(section.name));
+        links.fold(parts.join("\n"), |page, link| page.replace(&link, &link.replace("(#", &into_sibling)))
     }
 }
 
