@@ -49,7 +49,7 @@ fn validate(request: &CreateSilenceRequest) -> Result<(), String> {
         };
         if !can_match {
             return Err(format!(
-                "no alert has the label {name:?} with the value {value:?}: docs/tasks/alerts.md lists them"
+                "no alert has the label {name:?} with the value {value:?}: docs/reference/alerts.md lists them"
             ));
         }
     }

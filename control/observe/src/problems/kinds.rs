@@ -215,7 +215,7 @@ mod tests {
             None => format!("| `{name}` | {severity} | {condition} | – | – |"),
         };
         let rows: Vec<_> = ALL.iter().copied().map(row).collect();
-        assert_generated("docs/tasks/alerts.md", "|---|---|---|---|---|\n", &rows);
+        assert_generated("docs/reference/alerts.md", "|---|---|---|---|---|\n", &rows);
     }
 
     #[test]
