@@ -91,6 +91,21 @@ fn the_overviews_stay_short() {
     }
 }
 
+/// Rules and edge cases belong in the reference.
+#[test]
+fn every_task_ends_with_its_verification() {
+    for (file, text) in documents("docs/tasks").into_iter().filter(|(file, _)| !file.ends_with("setup.md")) {
+        let file = file.display();
+        let (steps, rest) = text.split_once("\n## Verify\n").unwrap_or_else(|| panic!("{file} has no heading Verify"));
+        let end = rest.split_once("\n## ").map_or("", |(_, end)| end);
+        for heading in end.split("\n## ").filter_map(|section| section.lines().next()) {
+            assert!(["Clean up", "Next steps"].contains(&heading), "{file} has {heading:?} after its verification");
+        }
+        let words = |text: &str| text.split_whitespace().count();
+        assert!(words(end) <= words(steps), "{file} has more words after its verification than before it");
+    }
+}
+
 /// rustfmt does not wrap comments. Tables, aligned columns and generated code are exempt.
 #[test]
 fn comments_are_wrapped_at_the_width_of_the_formatter() {
