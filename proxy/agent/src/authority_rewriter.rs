@@ -182,7 +182,7 @@ impl FieldState {
     }
 
     fn after_integer(value: usize, of: Integer) -> Self {
-        // In the static table.
+        // The index of `:authority` in HPACK's static table.
         const AUTHORITY_INDEX: usize = 1;
         match (of, value) {
             (Integer::Complete, _) => Self::Field,

@@ -31,7 +31,7 @@ pub enum ProxyError {
     /// The socket of the Workload API cannot be bound.
     #[error("cannot open the socket {} of the Workload API: {source}", .path.display())]
     WorkloadApi {
-        /// Its path.
+        /// The path of the socket.
         path: PathBuf,
         /// The OS error.
         source: io::Error,

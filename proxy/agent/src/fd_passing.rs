@@ -29,7 +29,8 @@ pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?)
 }
 
-/// Makes one of them asynchronous. Tokio has no type for `SOCK_SEQPACKET`, whose messages are read as datagrams are.
+/// Makes a socket of a pair asynchronous. Tokio has no type for `SOCK_SEQPACKET`, whose messages are read as datagrams
+/// are.
 pub fn into_async(socket: OwnedFd) -> io::Result<UnixDatagram> {
     ioctl_fionbio(&socket, true)?;
     UnixDatagram::from_std(socket.into())

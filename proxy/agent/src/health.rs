@@ -75,7 +75,7 @@ pub(crate) struct HealthChecker {
     healthy: watch::Sender<bool>,
     problems: Problems,
     app: WorkloadNetwork,
-    /// Only if `meshstore run` starts the workload: [`Application::listening`](crate::Application::listening).
+    /// The token [`Application::listening`](crate::Application::listening), if `meshstore run` starts the workload.
     listening: Option<CancellationToken>,
 }
 

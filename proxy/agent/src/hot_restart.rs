@@ -88,7 +88,7 @@ impl HotRestart {
         duplicate(files.lock().get(name).map_or(&[], Vec::as_slice))
     }
 
-    /// The first of them.
+    /// A duplicate of the first file descriptor of this name.
     ///
     /// # Errors
     /// There is none, or the process is out of file descriptors.

@@ -363,11 +363,12 @@ impl Identity {
         if !self.config.attests_each_time() {
             tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         }
-        // The control plane rejects a connection that presents it.
+        // The control plane would reject a connection that presents the revoked certificate.
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() || self.config.token_source.is_some() || self.config.attests_each_time() {
-            // Each would get another certificate immediately, and the revocation would have no effect.
+            // Each of these credentials would get another certificate immediately, and the revocation would have no
+            // effect.
             return Err(IdentityError::Revoked);
         }
         self.ensure(servers, counters).await

@@ -57,7 +57,7 @@ pub(crate) fn start(
 
 struct Writer {
     file: JwtFile,
-    /// `None` for the proxy's own user.
+    /// The owner of the token file. `None` for the proxy's own user.
     owner: Option<u32>,
     request: CreateJwtSvidRequest,
     connections: ServerConnections,

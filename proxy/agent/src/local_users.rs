@@ -18,7 +18,7 @@ pub enum UserRejected {
     /// A closed socket has no owner.
     #[error("the client has closed its socket, so its user is unknown")]
     Closed,
-    /// The kernel does not tell.
+    /// The kernel's lookup of the socket's owner has failed.
     #[error("cannot look up the client's user, --outbound-user '*' accepts all: {0}")]
     Lookup(#[from] io::Error),
 }
@@ -33,7 +33,7 @@ impl LocalUsers {
         Self(config.outbound_users.clone())
     }
 
-    /// Also root and the proxy's own user, who can read the workload's key anyway.
+    /// Also accepts root and the proxy's own user, who can read the workload's key anyway.
     #[must_use]
     pub fn with_root_and_own_user(mut self) -> Self {
         self.0.extend([0, rustix::process::geteuid().as_raw()].map(OutboundUser::Uid));

@@ -107,7 +107,7 @@ impl NodeAgent {
         self.load::<SystemTime>(HEARTBEAT_FILE).and_then(|last| last.elapsed().ok()).unwrap_or_default()
     }
 
-    /// `None` until the agent has captured the pod.
+    /// The open connections from before the pod joined the mesh. `None` until the agent has captured the pod.
     pub fn plaintext_connections(&self) -> Option<PlaintextConnections> {
         self.load(PLAINTEXT_FILE)
     }

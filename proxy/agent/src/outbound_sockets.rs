@@ -12,10 +12,10 @@ use std::{
 use nix::unistd::{Uid, setfsuid};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
-/// A process runs at most one application.
+/// The user who owns the outbound sockets. One value is enough, because a process runs at most one application.
 static OWNER: OnceLock<Uid> = OnceLock::new();
 
-/// From now on, these sockets belong to this user.
+/// Makes the user `uid` the owner of all outbound sockets that are created from now on.
 pub fn set_owner(uid: u32) {
     OWNER.get_or_init(|| Uid::from_raw(uid));
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::HotRestart;
 
-/// Enough for a certificate chain.
+/// The longest message between the processes. It is enough for a certificate chain.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// How long a parent process may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,12 +38,12 @@ enum Message {
 #[derive(Debug)]
 pub struct ParentProcesses {
     hot_restart: HotRestart,
-    /// One request at a time, so that none reads the response to another.
+    /// Allows one request at a time, so that no request reads the response to another.
     request_lock: Mutex<()>,
 }
 
 impl ParentProcesses {
-    /// Reaches them by the sockets that `hot_restart` has from them.
+    /// Reaches the parent processes by the sockets that `hot_restart` has inherited.
     pub fn new(hot_restart: HotRestart) -> Self {
         Self { hot_restart, request_lock: Mutex::default() }
     }
@@ -56,7 +56,7 @@ impl ParentProcesses {
             loop {
                 match receive(&socket).await? {
                     Message::Reauthenticated { key: echoed, response } if echoed == key => return response,
-                    // The response to a request that has timed out.
+                    // A late response to an earlier request, which has timed out, is skipped.
                     _ => {}
                 }
             }
@@ -66,7 +66,7 @@ impl ParentProcesses {
         responses.await.into_iter().find_map(|response| response.ok()?)
     }
 
-    /// Makes them drain, and waits until they have stopped.
+    /// Makes the parent processes drain, and waits until they have stopped.
     pub async fn drain(&self) {
         if !self.hot_restart.is_current() {
             return;
@@ -79,8 +79,8 @@ impl ParentProcesses {
         join_all(self.sockets().into_iter().map(drain)).await;
     }
 
-    /// Duplicates for one use. If this process kept them after it is replaced, the others would not notice when their
-    /// end is closed.
+    /// Duplicates of the sockets to the parent processes, for one use. If this process kept them after it is replaced,
+    /// the parents would not notice when the current process closes its end.
     fn sockets(&self) -> Vec<UnixDatagram> {
         let sockets = self.hot_restart.get(HotRestart::PARENTS);
         sockets.and_then(|sockets| sockets.into_iter().map(UnixDatagram::from_std).collect()).unwrap_or_else(|error| {
@@ -113,7 +113,7 @@ async fn send(socket: &UnixDatagram, message: &Message) -> io::Result<()> {
     socket.send(&serde_json::to_vec(message)?).await.map(drop)
 }
 
-/// `None` when the other end is closed.
+/// Receives the next message. `None` when the other end is closed.
 async fn receive(socket: &UnixDatagram) -> Option<Message> {
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     loop {

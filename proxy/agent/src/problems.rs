@@ -26,7 +26,8 @@ pub enum ProblemSource {
     Registration,
     /// No Service selects the workload as it should.
     Service,
-    /// The same for a workload whose registration creates its Service. It shows only after an attempt to register.
+    /// No Service selects a workload whose registration should create its Service. This shows only after an attempt to
+    /// register.
     RequestedService,
 }
 

@@ -77,7 +77,7 @@ pub async fn serve_proxyless(
     Ok(open)
 }
 
-/// Source: gRFC A27, A29 and A36.
+/// The content of gRPC's xDS bootstrap file. Source: gRFC A27, A29 and A36.
 fn bootstrap(config: &Config, address: IpAddr, dir: &Path) -> Value {
     let node = node(config, address);
     let mut metadata = metadata(config, address);

@@ -30,7 +30,8 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// Runs the newest of `probes`, forever. Their initial value does not count.
+    /// Runs the newest of `probes`, forever. The channel's initial value is ignored, because it is not from the control
+    /// plane.
     pub(crate) async fn run(self, mut probes: watch::Receiver<Option<Probe>>) -> Infallible {
         let start = Instant::now();
         let mut changed = probes.changed().await;

@@ -45,7 +45,7 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
-/// How often it tries meanwhile.
+/// How often a new workload tries to register while another one still holds its name.
 const NAME_INTERVAL: Duration = Duration::from_millis(250);
 /// A ready application counts as started after this time, also without a registration. Otherwise systemd's start
 /// timeout would kill it while the control plane is down, or while its host is drained.
@@ -216,8 +216,8 @@ impl Registration {
         }
     }
 
-    /// Whether a stopping workload stays registered as terminating. Only in its own network namespace, the proxy sees
-    /// when it closes its ports.
+    /// Whether a stopping workload stays registered as terminating. That needs a network namespace of its own, because
+    /// only there can the proxy see when the workload closes its ports.
     fn may_be_terminating(&self) -> bool {
         let Config { application, capture, .. } = &self.config;
         capture.as_ref().is_some_and(|capture| capture.sockets.is_some())
@@ -267,15 +267,16 @@ impl Registration {
 
     fn report_registered(&self, ttl: Duration) {
         self.report_started();
-        // Only now, since the first problem of a workload without an entry counts as the reason for that.
+        // Unprotected ports are reported only after the registration. For a workload without an entry, the first
+        // problem counts as the reason why it has none.
         let Config { application, capture, proxyless, .. } = &self.config;
         let is_unprotected = application.is_some() && capture.is_none() && proxyless.is_none();
         self.problems.set(ProblemSource::Registration, is_unprotected.then(|| PORTS_UNPROTECTED.to_owned()));
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
     }
 
-    /// Keeps a terminating workload registered until it closes its ports. `response`: to the request that has marked it
-    /// so.
+    /// Keeps a terminating workload registered until it closes its ports. `response` answers the request that has
+    /// marked the workload as terminating.
     async fn keep_terminating(
         &self,
         connection: &ServerConnection,
@@ -373,7 +374,7 @@ pub(crate) async fn watch_probes(
         };
         match connection.lost.run_until_cancelled(receive).await {
             Some(Err(status)) if status.code() == Code::PermissionDenied => return status,
-            // The registration fails with these labels, too, and reports it.
+            // Invalid labels are not reported here, because the registration fails with them too, and reports that.
             Some(Err(status)) if status.code() == Code::InvalidArgument => {
                 publish.send_replace(None);
                 connection.lost.cancelled().await;

@@ -114,9 +114,10 @@ pub fn saved_servers(state_dir: &Path) -> Vec<ServerAddress> {
     parse_saved(&saved.unwrap_or_default())
 }
 
-/// The next workload of the host has no state yet, and the members in the host's join token may all have been replaced.
+/// Saves the members' addresses in the host's directory. The host's next workload has no state yet, and the members in
+/// the host's join token may all have been replaced.
 fn save_for_host(host_dir: &Path, lines: &str) -> io::Result<()> {
-    // All proxies of the host write it at the same moment.
+    // The lock is needed because all proxies of the host write this file at the same moment.
     let lock = std::fs::File::open(host_dir)?;
     lock.lock()?;
     tls::write_private(&host_dir.join(FILE), lines.as_bytes())

@@ -99,8 +99,8 @@ impl JoinToken {
     }
 }
 
-/// Creates join tokens for the workload. The codes `Unauthenticated` and `PermissionDenied` mean that it never will
-/// again.
+/// Creates join tokens for the workload. An error with the code `Unauthenticated` or `PermissionDenied` is permanent:
+/// the source will never create a token again.
 #[derive(Clone, derive_more::Debug)]
 #[debug("TokenSource")]
 pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<JoinToken, tonic::Status>> + Send + Sync>);
@@ -139,10 +139,11 @@ pub enum AccessLogTarget {
     File(PathBuf),
 }
 
-/// The application that `meshstore run` starts. They signal each other by cancellation tokens.
+/// The application that `meshstore run` starts. The proxy and `meshstore run` signal each other by these cancellation
+/// tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Application {
-    /// Its user, if that is not the proxy's.
+    /// The application's user, if that is not the proxy's.
     pub uid: Option<u32>,
     /// The application has opened one of its ports, or that cannot be observed. The inbound listeners open only then,
     /// so that clients are refused while it starts.
@@ -160,7 +161,7 @@ pub struct Application {
 /// A request for a TCP socket that was created in the application's network namespace.
 #[derive(Debug)]
 pub struct SocketRequest {
-    /// Its address family.
+    /// Whether the requested socket is for IPv6.
     pub is_ipv6: bool,
     /// Gets the socket.
     pub response: oneshot::Sender<OwnedFd>,
@@ -175,7 +176,7 @@ pub struct Capture {
     /// Receives the application's DNS queries over UDP, unless `meshstore run` passes them to the data plane's
     /// `Egress`.
     pub dns_udp: Option<StdUdpSocket>,
-    /// Receives those over TCP.
+    /// Receives the application's DNS queries over TCP.
     pub dns_tcp: StdListener,
     /// Receive the queries to IPv6 name servers, in a pod with an IPv6 address.
     pub dns_ipv6: Option<(StdUdpSocket, StdListener)>,
@@ -193,9 +194,10 @@ pub struct InboundUpstream {
     pub source: Ipv4Addr,
     /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
-    /// The listeners of its own network namespace. They show if it listens on another address, such as a virtual IP.
+    /// The listening sockets in the application's network namespace. They show whether it listens on another address,
+    /// such as a virtual IP.
     pub listeners: Option<ListeningSockets>,
-    /// For an application that listens on IPv6 only.
+    /// The addresses by which the proxy reaches an application that listens on IPv6 only.
     pub ipv6: Option<InboundUpstreamV6>,
     /// The packet mark by which capture rules recognize these connections.
     pub mark: Option<u32>,

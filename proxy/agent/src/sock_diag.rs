@@ -52,7 +52,7 @@ const LOOPBACK_INTERFACE: u32 = 1;
 /// What the kernel knows of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalSocket {
-    /// Its owner.
+    /// The user who owns the socket.
     pub uid: u32,
 }
 
@@ -137,7 +137,8 @@ impl ListeningSockets {
         Self { kernel: kernel.map(|kernel| Arc::new(Mutex::new(kernel))), pid }
     }
 
-    /// Their local addresses. On a kernel without `tcp_diag`, they come from `/proc`, which takes milliseconds.
+    /// The local addresses of the listening sockets. On a kernel without `tcp_diag`, they come from `/proc`, which
+    /// takes milliseconds.
     ///
     /// # Errors
     /// The process has exited, or a sandbox hides both sources.
@@ -240,11 +241,12 @@ mod tests {
 
     #[test]
     fn both_sources_have_each_listener_and_no_connection() {
-        // They fill several datagrams. A host may have no IPv6.
+        // This many listeners fill several netlink datagrams. Failed binds are skipped, because a host may have no
+        // IPv6.
         let addresses = ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0"].repeat(100);
         let listeners: Vec<_> = addresses.into_iter().flat_map(TcpListener::bind).collect();
         let client = TcpStream::connect(listeners[0].local_addr().expect("bound")).expect("connected");
-        // No process has the PID 0, so the first has no other source than its socket.
+        // No process has the PID 0, so the first reader cannot fall back to `/proc`, and must use its netlink socket.
         for sockets in [ListeningSockets::new(open().ok(), 0), ListeningSockets::new(None, std::process::id())] {
             // A long read may skip a socket while other tests close theirs.
             let found: Vec<_> = (0..3).flat_map(|_| sockets.read().expect("read")).collect();

@@ -22,7 +22,8 @@ const HOLD_MAX: Duration = Duration::from_millis(750);
 /// have found it.
 const CHECKED_CALLS_MAX: usize = 32;
 
-/// It opens once, and stays open. Clones share it.
+/// Holds the outbound calls of a starting server until its callers know it. The gate opens once, and stays open. Clones
+/// share it.
 #[derive(Clone, Debug, Default)]
 pub struct StartGate {
     calls: Arc<AtomicUsize>,
@@ -31,8 +32,8 @@ pub struct StartGate {
 }
 
 impl StartGate {
-    /// Waits until a call may pass. Before the application listens, no peer could call it back. `listens` finds that
-    /// out, unless it `is_listening` already.
+    /// Waits until an outbound call may pass. A call passes at once if the application does not listen yet, because no
+    /// peer could call it back. `listens` checks for a listener, unless `is_listening` is true already.
     pub(crate) async fn pass(&self, is_listening: bool, listens: impl Future<Output = bool>) {
         if self.open.is_cancelled() {
             return;

@@ -31,7 +31,7 @@ const INSTANCE_FILE: &str = "instance";
 #[derive(Clone, Debug)]
 pub struct StateDir {
     path: PathBuf,
-    /// Locked until the last clone is dropped.
+    /// Holds the directory's lock until the last clone is dropped.
     _lock: Arc<File>,
     /// Once it is cancelled, this handle changes no file.
     handed_over: CancellationToken,
@@ -94,7 +94,7 @@ impl StateDir {
         Self { handed_over: hot_restart.replaced.clone(), ..self.clone() }
     }
 
-    /// Its path, for messages.
+    /// The directory's path, for messages.
     pub fn path(&self) -> &Path {
         &self.path
     }

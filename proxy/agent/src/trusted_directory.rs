@@ -94,7 +94,7 @@ fn find_or_create(path: &Path, mode: Option<u32>) -> io::Result<Metadata> {
 fn walk_link(link: &Path) -> io::Result<()> {
     // This fails for a loop of links, which would never end below.
     fs::metadata(link)?;
-    // Such a link leads to an open directory, whatever path it shows.
+    // A link in `/proc/self/fd` leads to an already open directory, so the path that it shows needs no check.
     if link.parent() == Some(Path::new("/proc/self/fd")) {
         return Ok(());
     }

@@ -44,7 +44,7 @@ pub(crate) struct LoopbackOnly(pub(crate) u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OriginalAddresses {
     source: Ipv4Addr,
-    /// `None` if any address of the workload will do.
+    /// The address that the caller has connected to. `None` if any address of the workload will do.
     destination: Option<IpAddr>,
 }
 
@@ -54,7 +54,7 @@ pub struct WorkloadNetwork(Option<Arc<Workload>>);
 
 #[derive(Debug)]
 struct Workload {
-    /// Only if the workload has a network namespace of its own.
+    /// Requests sockets in the workload's network namespace, if it has one of its own.
     sockets: Option<mpsc::Sender<SocketRequest>>,
     upstream: Option<InboundUpstream>,
     /// All ports that callers may reach.
@@ -189,8 +189,9 @@ impl Workload {
             }
         }
         if let Some(address) = secondary {
-            // This comes second, because the rules restore a caller's address only for the pod's primary address. They
-            // also keep redirecting an address that the pod has given up, so a bind checks that it is still local.
+            // The secondary address is tried after the primary one, because the rules restore a caller's address only
+            // for the primary one. They also keep redirecting an address that the pod has given up, so a bind checks
+            // that it is still local.
             if self.socket(address, None).await.is_ok()
                 && let Ok(connected) = self.connect_to_any(upstream, upstream.source, &[address], port).await
             {
@@ -228,7 +229,7 @@ impl Workload {
     /// Where the application may get a connection to the host's address `original_dst`: there, or on a wildcard
     /// listener of the other family.
     async fn addresses_for(&self, upstream: &InboundUpstream, original_dst: IpAddr) -> io::Result<Vec<IpAddr>> {
-        // No application binds it, so only a wildcard listener accepts there.
+        // No application binds this address, so a connection to it reaches only a wildcard listener.
         let wildcard = IpAddr::from(INBOUND_SOURCE);
         if original_dst.is_ipv6() {
             // Both addresses of a pod are equally public. Those of a host may be on different networks.
@@ -248,8 +249,8 @@ impl Workload {
         Ok(socket.bind((address, 0).into()).is_ok())
     }
 
-    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the upstream lacks
-    /// that.
+    /// Connects to the first of these destinations that does not refuse. IPv6 destinations are skipped if `upstream`
+    /// has no IPv6 addresses.
     async fn connect_to_any(
         &self,
         upstream: &InboundUpstream,
@@ -288,7 +289,8 @@ impl Workload {
         if let Some(mark) = mark {
             SockRef::from(&socket).set_mark(mark)?;
         }
-        // Otherwise `bind` reserves a port for all destinations, and connections in TIME_WAIT exhaust them.
+        // Without this option, `bind` reserves a port for all destinations, and connections in TIME_WAIT exhaust the
+        // ports.
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;
         Ok(socket)

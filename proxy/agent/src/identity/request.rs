@@ -119,7 +119,8 @@ pub(super) async fn token_of_command(line: &str, trust_domain: &TrustDomain) -> 
     if has_arguments {
         command.args(["-c", line]);
     }
-    // It is the default audience. systemd's socket is for this process alone.
+    // The command gets the trust domain, which is the token's default audience. systemd's notification socket is for
+    // this process alone.
     command.env("MESHSTORE_TRUST_DOMAIN", trust_domain.as_str()).env_remove("NOTIFY_SOCKET");
     let output = tasks::command_output(command, &[]).await.map_err(IdentityError::TokenCommand)?;
     let token = String::from_utf8_lossy(output.trim_ascii());
@@ -131,7 +132,7 @@ pub(super) async fn token_of_command(line: &str, trust_domain: &TrustDomain) -> 
 
 fn csr(id: &SpiffeId, key: &KeyPair) -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::default();
-    // The control plane compares it with the token's, before the token is consumed.
+    // The control plane compares the CSR's SPIFFE ID with that of the token, before the token is consumed.
     params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
     params.serialize_request(key)?.pem()
 }

@@ -28,13 +28,13 @@ pub(crate) struct RenewalSchedule {
 }
 
 impl RenewalSchedule {
-    /// For a certificate of an earlier run, when this host's clock shows `now`.
+    /// The schedule for a certificate of an earlier run, when this host's clock shows `now`.
     pub(super) fn saved(validity: Validity, now: SystemTime) -> Self {
         Self { due: due(validity, now), arrived: None, backoff: Duration::ZERO }
     }
 
-    /// For a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier`: the schedule of the
-    /// one before it.
+    /// The schedule for a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier` is the
+    /// schedule of the previous certificate.
     pub(crate) fn arrived(validity: Validity, now: SystemTime, arrived: Instant, earlier: Option<&Self>) -> Self {
         let half = validity.lifetime() / 2;
         let left = validity.half_life().duration_since(now).unwrap_or_default();
@@ -71,7 +71,7 @@ impl RenewalSchedule {
 }
 
 fn due(validity: Validity, now: SystemTime) -> SystemTime {
-    // More time than that is left only by a clock that is behind.
+    // The wait is capped at half of the lifetime. It could be longer only if this host's clock is behind.
     let left = validity.half_life().duration_since(now).unwrap_or_default().min(validity.lifetime() / 2);
     now + left.mul_f64(1.0 + JITTER * (rand::random::<f64>() * 2.0 - 1.0))
 }

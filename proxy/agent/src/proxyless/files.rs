@@ -55,7 +55,7 @@ pub(super) struct GrpcFiles {
     /// The application's user, if that is not the agent's.
     owner: Option<u32>,
     mode: u32,
-    /// PEM.
+    /// The certificate chain on disk, in PEM.
     chain: String,
     roots: String,
 }
@@ -71,7 +71,7 @@ impl GrpcFiles {
             chain: String::new(),
             roots: String::new(),
         };
-        // A pod's volume belongs to root.
+        // In a pod, the directory is a volume that belongs to root, so the agent neither checks nor changes it.
         if !config.is_in_pod() {
             trusted_directory::create(dir, 0o755, "--proxyless")?;
             create_dir(dir, if files.owner.is_some() { 0o711 } else { 0o700 })?;

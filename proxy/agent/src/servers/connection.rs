@@ -60,7 +60,7 @@ impl ServerConnection {
 pub struct ServerConnections(watch::Receiver<Option<ServerConnection>>);
 
 impl ServerConnections {
-    /// `None` while the proxy is disconnected.
+    /// The current connection. `None` while the proxy is disconnected.
     pub fn current(&self) -> Option<ServerConnection> {
         self.0.borrow().clone().filter(|shared| !shared.lost.is_cancelled())
     }
@@ -89,7 +89,8 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
     let mut backoff = BACKOFF;
     let mut reported = None::<Instant>;
     loop {
-        // The control plane would not accept it. The renewal reports what it does about that.
+        // The control plane would reject an expired certificate, so the proxy waits for the renewal, which reports its
+        // own errors.
         while servers.0.credentials.svid().is_some_and(|svid| svid.validity().not_after <= SystemTime::now()) {
             backoff.sleep().await;
         }
@@ -160,7 +161,8 @@ async fn until_redirected(servers: &Servers, connection: &Connection) -> Result<
         let status = watch_members(servers, connection).await;
         let location = status.metadata().get("location").and_then(|value| value.to_str().ok()?.parse().ok());
         let Some(server) = location else { return Err(status) };
-        // The known servers lack the loopback addresses of other hosts.
+        // Only a redirect to a known server is followed. That excludes the loopback address of a member on another
+        // host.
         if servers.all().contains(&server) {
             match servers.try_server(server).await {
                 Ok(next) => return Ok(next),

@@ -20,13 +20,13 @@ use xds::{CheckMethod, HttpCheck};
 pub struct PodProbe {
     /// The name by which the kubelet calls it.
     pub name: String,
-    /// `None` for the pod's address.
+    /// The host that the probe names. `None` for the pod's address.
     pub host: Option<String>,
     /// The port of the application.
     pub port: u16,
     /// Whether it uses TLS, without verifying the server.
     pub is_https: bool,
-    /// It fails after this time.
+    /// The probe fails after this time.
     pub timeout: Duration,
     action: Action,
 }
@@ -73,7 +73,8 @@ impl PodProbe {
         Some(Self { action, port: next.port_or_known_default()?, is_https: next.scheme() == "https", ..self.clone() })
     }
 
-    /// What it does with its connection to `authority`. `defaults`: headers that it sends unless it has its own.
+    /// The check that the probe makes on its connection to `authority`. `defaults` has the headers to send unless the
+    /// probe sets its own.
     pub fn method(&self, authority: Authority, mut defaults: HeaderMap) -> CheckMethod {
         match self.action.clone() {
             Action::Http(path, headers) => {

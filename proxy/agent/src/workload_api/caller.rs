@@ -20,7 +20,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Reads a few small files.
+    /// Identifies the process at the other end of `socket`. This blocks briefly, to read a few small files.
     pub(super) fn of(socket: &UnixStream) -> io::Result<Self> {
         let peer = socket.peer_cred()?;
         let uid = peer.uid();
@@ -46,7 +46,7 @@ impl Caller {
 fn executable(pid: i32, uid: u32) -> Option<String> {
     let path = fs::read_link(format!("/proc/{pid}/exe")).ok()?.into_os_string().into_string().ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    // Real, effective, saved and filesystem UID.
+    // The line has the real, effective, saved and filesystem UID. The effective one is compared.
     let users = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     (users.split_whitespace().nth(1)?.parse() == Ok(uid)).then_some(path)
 }

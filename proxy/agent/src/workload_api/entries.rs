@@ -26,7 +26,7 @@ pub(super) struct RegistrationEntry {
     /// `NAMESPACE/NAME`.
     pub(super) name: String,
     pub(super) identity: SpiffeId,
-    /// A workload needs all of them.
+    /// The selectors, all of which a workload must match to get this identity.
     pub(super) selectors: Vec<String>,
 }
 

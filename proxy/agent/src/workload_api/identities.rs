@@ -145,7 +145,7 @@ impl IdentityWatch {
         }
     }
 
-    /// `None` while certificates are requested.
+    /// The caller's identities at the moment. `None` while their certificates are being requested.
     fn current(&mut self) -> Result<Option<CurrentIdentities>, Status> {
         let Identities { own, uid, issued, .. } = &*self.identities;
         let entries = self.entries.borrow_and_update().clone();

@@ -28,11 +28,11 @@ use crate::{
 /// Attempts to get a certificate that no workload waits for any more. They take about a minute.
 const UNUSED_ATTEMPTS: u32 = 7;
 
-/// The certificates.
+/// The X.509-SVIDs of the registration entries that are in use.
 pub(super) struct SvidCache {
     servers: Servers,
     supervisor: Supervisor,
-    /// By the name of the entry.
+    /// The certificates, by the name of their registration entry.
     cached: Mutex<BTreeMap<String, Arc<CachedSvid>>>,
     /// Notified after each change of a certificate.
     changed: watch::Sender<()>,

@@ -27,7 +27,7 @@ use super::{
 /// Maximum number of secrets that one stream subscribes to.
 const NAMES_MAX: usize = 100;
 
-/// The service.
+/// The gRPC service of Envoy's SDS.
 pub(super) struct SecretDiscovery(pub(super) Arc<Identities>);
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -80,7 +80,7 @@ impl SecretDiscoveryService for SecretDiscovery {
     }
 }
 
-/// One stream.
+/// One SDS stream.
 struct Session<P: Protocol> {
     requests: Streaming<P::Request>,
     identity_watch: IdentityWatch,

@@ -25,7 +25,7 @@ use super::{
 /// A defence against server-side request forgery: browsers and simple proxies do not send this header.
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
-/// The service.
+/// The gRPC service of the SPIFFE Workload API.
 pub(super) struct WorkloadApi {
     pub(super) identities: Arc<Identities>,
     pub(super) jwt_svids: Arc<JwtSvids>,

@@ -100,7 +100,7 @@ impl Connection {
         self.caller.uid
     }
 
-    /// `None` if the caller is unknown, or has too many connections.
+    /// Admits a connection to the socket. `None` if the caller is unknown, or has too many connections.
     fn open(stream: UnixStream, open: &OpenByUser, per_user: usize) -> Option<Self> {
         let caller = Caller::of(&stream);
         let caller =
