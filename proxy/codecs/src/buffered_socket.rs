@@ -36,7 +36,7 @@ pub struct BufferedSocket {
 }
 
 impl BufferedSocket {
-    /// With an empty buffer.
+    /// Wraps a stream, with an empty buffer.
     pub fn new(io: Io) -> Self {
         Self { io, input: BytesMut::new() }
     }
@@ -79,7 +79,8 @@ impl BufferedSocket {
     /// As [`Self::is_idle`]. If it is idle, the task is woken when that changes.
     pub fn poll_idle(&mut self, cx: &mut Context<'_>) -> bool {
         let was_empty = self.input.is_empty();
-        // Otherwise a task that has used up its cooperative budget would find every socket pending.
+        // The read ignores tokio's cooperative budget. Otherwise a task that has used it up would take every socket for
+        // idle.
         let read = unconstrained(poll_fn(|cx| self.poll_fill(cx)));
         was_empty && pin!(read).poll(cx).is_pending()
     }

@@ -26,7 +26,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Decides whether the peer sees a reset when the connection is dropped, or a graceful close (FIN). A reset
     /// discards unsent bytes. A stream of HTTP/2 is reset unless it was shut down.
     fn reset_on_close(&self, resets: bool) {
-        // It fails only if the connection is closed.
+        // Setting `SO_LINGER` fails only if the connection is closed.
         let _gone = self.connection().map(|io| io.socket().set_linger(resets.then_some(Duration::ZERO)));
     }
 }

@@ -14,7 +14,7 @@ pub(crate) fn with_read_buffer<T>(bytes: usize, read: impl FnOnce(&mut ReadBuf<'
     thread_local! {
         static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     }
-    // A nested call finds none, and allocates its own.
+    // The buffer is taken out of its cell, so a nested call allocates its own.
     let mut buffer = BUFFER.take();
     buffer.reserve(OFFSET + bytes);
     let result = read(&mut ReadBuf::uninit(&mut buffer.spare_capacity_mut()[OFFSET..][..bytes]));

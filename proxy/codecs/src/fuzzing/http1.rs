@@ -94,7 +94,7 @@ impl Message {
 #[derive(Debug, PartialEq)]
 struct Accepted {
     message: Message,
-    /// They are not compared with hyper's, because the codec drops some.
+    /// The trailers. They are not compared with hyper's, because the codec drops some.
     trailers: Option<HeaderMap>,
     /// Where it ends in the received bytes.
     end: usize,

@@ -12,7 +12,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 pub struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
-    /// It replaces the deadline at the next poll. Most steps finish without one, and so need not read the clock.
+    /// A new timeout, which replaces the deadline at the next poll. Most steps finish without polling the timer, and so
+    /// need not read the clock.
     timeout: Option<Duration>,
 }
 

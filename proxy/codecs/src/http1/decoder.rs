@@ -19,13 +19,13 @@ const CHUNKED_BODY_END: &[u8] = b"\r\n0\r\n\r\n";
 /// The rest of a body.
 #[derive(Debug)]
 pub enum Decoder {
-    /// This many bytes.
+    /// This many bytes are left of a body with a known length.
     Exact(u64),
     /// All bytes until the connection closes.
     UntilClose,
     /// The size of the next chunk comes next.
     ChunkLine,
-    /// This many bytes of the current chunk.
+    /// This many bytes are left of the current chunk.
     Chunk(u64),
     /// The CR LF after a chunk comes next.
     ChunkEnd,
@@ -237,7 +237,7 @@ mod tests {
     proptest! {
             #[test]
             fn any_split_of_any_bytes_gives_the_same(bytes in proptest::collection::vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'0'), Just(b'1'), Just(b';'), any::<u8>()], 0..60), size in 1_usize..9) {
-                // An error may come earlier or later, but it comes.
+                // Splitting the input may move the point at which decoding fails, but not whether it fails.
     let whole = decode(&bytes, 100);
     let parts = decode(&bytes, size);
                 prop_assert_eq!(whole.is_err(), parts.is_err());

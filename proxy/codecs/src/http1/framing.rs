@@ -32,7 +32,7 @@ pub enum Malformed {
     /// An invalid or ambiguous length.
     #[error("Content-Length must be one number")]
     ContentLength,
-    /// A request smuggling vector.
+    /// Both `Content-Length` and `Transfer-Encoding`, which is a request smuggling vector.
     #[error("it has both Content-Length and Transfer-Encoding")]
     AmbiguousFraming,
     /// The end of the body cannot be found.
@@ -67,11 +67,11 @@ impl Malformed {
 /// How a body is framed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
-    /// It has this many bytes.
+    /// The body has this many bytes.
     Exact(u64),
-    /// It ends with an empty chunk.
+    /// The body ends with an empty chunk.
     Chunked,
-    /// It is close-delimited. Only a response can be.
+    /// The body is close-delimited, which only that of a response can be.
     UntilClose,
 }
 

@@ -173,7 +173,7 @@ fn parse_utf8_request(input: &[u8], limits: HeadLimits) -> Result<Option<Parsed<
     let headers = Headers::from_http1(&input[..bytes], read.headers.iter().map(name_and_value));
     let length = BodyLength::of_request(version, &headers)?;
     if method == Method::CONNECT && length != BodyLength::Exact(0) {
-        // What follows is for the other end of the tunnel.
+        // A CONNECT request must have no body, because the bytes after its head are for the other end of the tunnel.
         return Err(Malformed::Syntax);
     }
     let keep_alive = keeps_alive(version, &headers);

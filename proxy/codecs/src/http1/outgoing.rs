@@ -58,7 +58,8 @@ impl OutgoingMessage {
             self.header(headers, HOST, host);
         }
         headers.write_http1(&mut self.head, OWN_REQUEST_HEADERS);
-        // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
+        // Some servers require `Content-Length` for these methods, even without a body. It is added only for an HTTP/2
+        // client, because an HTTP/1.1 client has omitted it by choice.
         let needs_length =
             head.version == Version::HTTP_2 && matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
         if length != BodyLength::Exact(0) || headers.contains(CONTENT_LENGTH) || needs_length {
@@ -254,9 +255,9 @@ impl OutgoingMessage {
 /// What a response must know about its request.
 #[derive(Clone, Debug)]
 pub struct ResponseContext {
-    /// Its method.
+    /// The request's method.
     pub method: Method,
-    /// Its version of HTTP.
+    /// The request's version of HTTP.
     pub version: Version,
 }
 
@@ -277,7 +278,7 @@ pub fn date() -> HeaderValue {
     }
     let now = SystemTime::now();
     CACHED.with_borrow_mut(|(since, value)| {
-        // Also when the clock jumped backward.
+        // The cached date is renewed after a second, and also when the clock has jumped backward.
         if !now.duration_since(*since).is_ok_and(|age| age < Duration::from_secs(1)) {
             *since = now;
             *value = httpdate::fmt_http_date(now).try_into().expect("a date is ASCII");

@@ -6,7 +6,8 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 const END_HEADERS: u8 = 0x4;
-/// One byte can name an indexed field, which then takes an entry in a header map.
+/// The estimated memory for each byte of a field block. One byte can name an indexed field, which then takes an entry
+/// in a header map.
 const FIELD_BYTES: usize = 128;
 /// A header map with as many fields as fit into the default limit of a header list.
 const FIELD_BLOCK_BYTES_MAX: usize = 384 << 10;

@@ -16,7 +16,7 @@ use super::{FlowControl, receive_buffer::ReceiveBuffer};
 
 /// A body that arrives. The peer gets flow control window for the bytes that were read from it.
 pub struct Incoming {
-    /// `None` if its HEADERS frame had `END_STREAM`.
+    /// The data that has arrived. `None` if the stream's HEADERS frame had `END_STREAM`.
     received: Option<Arc<Mutex<ReceiveBuffer>>>,
     /// The bytes that are left, if the headers have a `content-length`.
     left: Option<u64>,

@@ -18,7 +18,7 @@ const BATCH_FRAMES: usize = 32;
 
 /// The sending half of a stream.
 pub struct Outgoing {
-    /// For a reset, or for trailers that end the body early.
+    /// The stream of `h2`. Callers use it directly for a reset, or for trailers that end the body early.
     pub stream: SendStream<Bytes>,
     /// A chunk that waits for flow-control window, and whether it is the last.
     waiting: Option<(Bytes, bool)>,
@@ -43,7 +43,7 @@ impl<E> From<h2::Error> for SendBodyError<E> {
 }
 
 impl Outgoing {
-    /// For a stream whose HEADERS frame was sent.
+    /// Wraps a stream whose HEADERS frame was sent.
     pub fn new(stream: SendStream<Bytes>) -> Self {
         Self { stream, waiting: None, batch_frames: 0, previous_batch: None }
     }

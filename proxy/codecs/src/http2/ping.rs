@@ -19,7 +19,7 @@ pub struct Pinger(Arc<Shared>);
 struct Shared {
     /// When the unacknowledged PING was sent.
     sent_at: Mutex<Option<Instant>>,
-    /// The shortest one so far. A longer one includes the time that its PING has waited behind data.
+    /// The shortest round-trip time so far. A longer one includes the time that its PING has waited behind data.
     round_trip: Mutex<Option<Duration>>,
     needs_round_trip: Notify,
 }

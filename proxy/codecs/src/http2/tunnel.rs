@@ -22,7 +22,7 @@ pub struct TunnelStream {
 }
 
 impl TunnelStream {
-    /// For a stream whose response has status 200.
+    /// Joins the halves of a `CONNECT` stream whose response has status 200.
     pub fn new(incoming: Incoming, outgoing: SendStream<Bytes>) -> Self {
         Self { incoming, unread: Bytes::new(), outgoing: Outgoing::new(outgoing) }
     }

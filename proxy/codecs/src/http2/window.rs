@@ -24,7 +24,7 @@ const CONNECTION_GROWTH_BYTES_MAX: usize = 32 << 20;
 const SPARE_STREAMS: usize = 3;
 /// A window that arrives within this many round trips is too small.
 const ROUND_TRIPS: u32 = 3;
-/// Source: RFC 9113, section 6.9.1.
+/// The largest flow control window of HTTP/2. Source: RFC 9113, section 6.9.1.
 const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 
 /// The bytes by which the windows of all connections may grow together. Clones share them.
@@ -32,7 +32,7 @@ const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 pub struct WindowBudget(Arc<Semaphore>);
 
 impl WindowBudget {
-    /// With 0, no window grows.
+    /// A budget of this many bytes. With 0, no window grows.
     pub fn new(bytes: usize) -> Self {
         Self(Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))))
     }
@@ -92,7 +92,8 @@ impl WindowSizer {
         self.sample_start = Instant::now();
         self.sample_bytes = 0;
         let grown = self.wanted.stream.saturating_mul(GROWTH_FACTOR).min(STREAM_BYTES_MAX);
-        // Neither many short bodies nor a slow reader would gain from it.
+        // The window grows only if one stream has read much of it: neither many short bodies nor a slow reader would
+        // gain from a larger one.
         if grown > self.wanted.stream
             && most_read() >= window / 2
             && round_trip().is_some_and(|round_trip| sample_time <= round_trip * ROUND_TRIPS)
