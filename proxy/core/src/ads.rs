@@ -59,7 +59,8 @@ pub(crate) struct Client {
     /// When it is cancelled, the listeners close. Updates still apply to the open connections.
     pub(crate) draining: CancellationToken,
     is_draining: bool,
-    /// A proxy becomes ready once. It does not again while it stops.
+    /// Whether the proxy has ever been ready. It becomes ready only once, so that an update cannot make a stopping
+    /// proxy ready again.
     was_ready: bool,
 }
 
@@ -181,7 +182,7 @@ impl Client {
                 break;
             }
             let Some(content) = shared.awaited_hosts.standby.lock().open(&host) else { continue };
-            // What a server has sent by xDS is at least as new.
+            // The standby configuration only adds missing resources, because those from xDS are at least as new.
             let is_missing = |resource: &NamedResource| !self.resources.has(resource.resource_type, &resource.name);
             let missing: Vec<_> = standby::resources(&host, content).filter(is_missing).collect();
             if !missing.is_empty() {
@@ -227,7 +228,7 @@ impl Client {
     /// Applies the accepted resources.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
-        // The names come before the listeners open, so that the first request already has them.
+        // Telemetry gets the workload's names before the listeners open, so that the first request already has them.
         if let Some(names) = built.listeners.iter().find_map(|listener| listener.workload.as_ref()) {
             self.shared.telemetry.name_workload(names);
         }
@@ -243,7 +244,8 @@ impl Client {
         let unused = |port| format!("no Service uses port {port}: check the Service's selector and targetPort");
         let unselected = self.builder.unselected_ports().filter(|_| !self.config.is_in_pod());
         let unselected: Vec<_> = unselected.map(|port| port.to_string()).collect();
-        // A Service that the control plane creates comes with the registration.
+        // A proxy that has requested a Service does not warn, because the control plane creates that Service only when
+        // the workload registers.
         if !unselected.is_empty()
             && !self.config.requests_service()
             && !std::mem::replace(&mut self.was_unselected, true)

@@ -42,10 +42,10 @@ pub(crate) struct AuthzCache {
     local: Mutex<ResponseCache>,
     /// The keys with a [`PendingCheck`], and what signals its completion.
     pending: Mutex<HashMap<CacheKey, CancellationToken>>,
-    /// Set once the agent has started.
+    /// The connections to the control plane, which has the second level. They are set once the agent has started.
     connections: OnceLock<ServerConnections>,
     lookups: Arc<Semaphore>,
-    /// `None` removes the second level's entry.
+    /// The changes that wait to be sent to the control plane's cache. `None` removes the entry there.
     changes: Mutex<VecDeque<(CacheKey, Option<CacheEntry>)>>,
     changed: Notify,
 }
@@ -146,7 +146,8 @@ impl AuthzCache {
         self.changed.notify_one();
     }
 
-    /// One call at a time, so that no allow overtakes its removal.
+    /// Sends the queued changes to the control plane. It makes one call at a time, so that a cached allow cannot arrive
+    /// after its own removal.
     async fn send_changes(self: Arc<Self>, mut connections: ServerConnections) {
         loop {
             while self.changes.lock().is_empty() {

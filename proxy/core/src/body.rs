@@ -236,7 +236,7 @@ pub(crate) struct StreamingBody {
     pub(crate) sanitizer: Arc<Sanitizer>,
     upload: overload::Upload,
     account: net::Account,
-    /// What was read before the body is sent, and whether nothing follows.
+    /// The part of the body that was read before it is sent. `ended` says whether the client has sent all of it.
     read_ahead: BodyBuffer,
     ended: bool,
     pub(crate) buffering: Buffering,
@@ -249,7 +249,7 @@ pub(crate) struct StreamingBody {
     messages: Option<GrpcMessages>,
     /// Decodes the body of a `grpc-web-text` request.
     base64: Option<Box<Base64Decoder>>,
-    /// One for each mirror that keeps up.
+    /// Copies the frames to the mirrored requests. A mirror that falls behind is removed.
     mirrors: Vec<Tee>,
 }
 
@@ -297,7 +297,8 @@ impl StreamingBody {
         self.idle_timeout = Some(self.idle_timeout.unwrap_or(limit).min(limit));
     }
 
-    /// It stays true, so that a retry cannot send a truncated body as complete.
+    /// Whether the body has exceeded its limit. This stays true, so that a retry cannot send a truncated body as
+    /// complete.
     fn is_too_large(&self) -> bool {
         self.received() > self.bytes_max
     }
@@ -499,12 +500,12 @@ impl Body for StreamingBody {
 /// A request's body on its way to the endpoint.
 pub(crate) enum RequestBody {
     Empty,
-    /// From the proxy itself.
+    /// A complete body that the proxy itself has generated.
     Full(Bytes),
     Streaming(Box<StreamingBody>),
-    /// Kept, up to a limit, for another attempt.
+    /// A client's body that is buffered, up to a limit, so that a retry can send it again.
     Replay(Replay),
-    /// For a mirror.
+    /// The copy of a client's body that a mirrored request sends.
     Mirrored(MirroredBody),
 }
 

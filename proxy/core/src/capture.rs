@@ -66,13 +66,15 @@ pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
 
 /// What the proxy knows of an application's outbound connections.
 pub(crate) struct ApplicationState {
-    /// `None` if the application is not captured, and only opens tunnels by `CONNECT`.
+    /// The sockets for redirected traffic. `None` if the application is not captured, and only opens tunnels by
+    /// `CONNECT`.
     sockets: Option<Arc<Capture>>,
     hot_restart: HotRestart,
     is_in_pod: bool,
     /// Whether the application gets its virtual IPs in their IPv6 form.
     is_ipv6_only: bool,
-    /// Only for a server that this process has started.
+    /// The application, if it has inbound ports and this process has started it. `None` in the new process of a hot
+    /// restart.
     application: Option<Application>,
     network: WorkloadNetwork,
     names: MeshNames,
@@ -93,12 +95,13 @@ pub(crate) struct ApplicationState {
     pub(crate) http_services: Cache<Arc<str>, ()>,
     /// The HTTP configuration of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
-    /// By the address of the application's socket, and its destination.
+    /// The connections that were opened during the application's TCP handshake, by its source address and its
+    /// destination.
     preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, ConnectAttempt)>>,
 }
 
 impl ApplicationState {
-    /// `None` if the proxy has no listener for them.
+    /// `None` if the proxy has no listener for the application's outbound connections.
     pub(crate) fn new(config: &Config, resolver: &Resolver) -> Option<Arc<Self>> {
         config.http_outbound?;
         let host_address = config.inbound_upstream.as_ref().map(|upstream| IpAddr::from(upstream.destination));
@@ -131,12 +134,12 @@ impl ApplicationState {
         self.sockets.is_some()
     }
 
-    /// The listeners to which it redirects them.
+    /// The listening sockets to which the kernel redirects the application's connections.
     pub(crate) fn listeners(&self) -> io::Result<Vec<StdListener>> {
         self.sockets.iter().flat_map(|sockets| &sockets.connections).map(StdListener::try_clone).collect()
     }
 
-    /// Records their configuration.
+    /// Records the HTTP configuration of the listener for the application's connections.
     pub(crate) fn configure(&self, listener: &ListenerConfig) {
         self.listener.store(listener.only_chain().and_then(|chain| chain.http().cloned()));
     }
@@ -149,7 +152,8 @@ impl ApplicationState {
     /// The address that the application has connected to. `None` if that is the proxy's own port on the host.
     pub(crate) fn original_dst(&self, stream: &TcpStream) -> Option<SocketAddr> {
         self.sockets.as_ref()?;
-        // There the kernel redirects connections by TPROXY, which keeps their address.
+        // In the application's own network namespace, TPROXY redirects connections, so the local address is the
+        // original destination.
         let mut original =
             if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }?;
         if self.is_in_pod {

@@ -15,11 +15,11 @@ type Key = (Arc<str>, IpAddr);
 #[derive(Default)]
 pub(crate) struct ClientConcurrency(Mutex<HashMap<Key, u32>>);
 
-/// One request, until it is dropped.
+/// Counts one request of a client, until it is dropped.
 pub(crate) struct ConcurrencyPermit(Arc<ClientConcurrency>, Key);
 
 impl ClientConcurrency {
-    /// `None` if the client has `max` requests already.
+    /// Counts a request against a client's limit. `None` if the client has `max` requests already.
     pub(crate) fn acquire(self: &Arc<Self>, limit: &Arc<str>, client: IpAddr, max: u32) -> Option<ConcurrencyPermit> {
         let key = (limit.clone(), types::host_prefix(client));
         let count = *self.0.lock().entry(key.clone()).and_modify(|count| *count += 1).or_insert(1);

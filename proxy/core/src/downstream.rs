@@ -14,9 +14,9 @@ use types::names::{ClusterName, service_of_host};
 #[derive(Clone, Debug)]
 pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
-    /// Only if the proxy terminates TLS.
+    /// The client's TLS session, if the proxy terminates TLS.
     pub(crate) tls_session: Option<TlsSession>,
-    /// Only if a header of the PROXY protocol has named the client.
+    /// The original connection, if a PROXY protocol header has named the client.
     pub(crate) proxied: Option<ProxiedConnection>,
     /// Whether the client is a gateway of the mesh.
     pub(crate) is_gateway: bool,
@@ -80,7 +80,8 @@ pub(crate) struct Destination {
     pub(crate) address: Option<SocketAddr>,
     /// The IPv4 address that the application would try if `address` failed.
     pub(crate) fallback_ip: Option<IpAddr>,
-    /// Only if the application has called one instance of the host, with the xDS cluster of all instances.
+    /// The xDS cluster of all instances of the host, and the one instance that the application has called, if it has
+    /// called one.
     instance: Option<(Arc<str>, Instance)>,
 }
 
@@ -88,7 +89,7 @@ pub(crate) struct Destination {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Instance {
     Named(Arc<str>),
-    /// By the address of its sidecar.
+    /// The application has called the address of the instance's sidecar.
     At(SocketAddr),
 }
 

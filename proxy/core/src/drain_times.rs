@@ -49,7 +49,8 @@ impl DrainTimes {
     pub(crate) fn idle_timeout(&self, is_mesh_client: bool) -> Duration {
         let useful = match *self.serving_time.lock() {
             None => return self.idle_timeout,
-            // The control plane tells the proxies of the mesh to leave, which takes less than this.
+            // A mesh client needs no longer wait, because the control plane removes this endpoint from its proxy within
+            // the preStop delay.
             Some(_) if is_mesh_client => PRE_STOP_DELAY,
             Some(serving_time) => serving_time.max(PRE_STOP_DELAY),
         };

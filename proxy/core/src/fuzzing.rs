@@ -136,7 +136,7 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
     // The prefix, path or regular expression is the first quoted string of its `Debug` output.
     let matched = routes.filter_map(|matched| matched.path_specifier.as_ref()).map(|path| format!("{path:?}"));
     let mut paths: Vec<String> = matched.filter_map(|path| Some(path.split('"').nth(1)?.to_owned())).collect();
-    // Normalized paths are of this form.
+    // Routes see only normalized paths, which are ASCII and begin with a slash.
     paths.retain(|path| path.starts_with('/') && path.is_ascii());
     paths.extend(["/", "/a/b", "*"].map(str::to_owned));
     for domain in hosts.flat_map(|host| &host.domains) {

@@ -13,10 +13,10 @@ pub(crate) fn alpn(instance: &str) -> Vec<u8> {
     [PREFIX, instance.as_bytes()].concat()
 }
 
-/// Checks the protocols that a client offers to the workload with this name.
+/// Checks the ALPN protocols that a client offers to the workload with this name.
 ///
 /// # Errors
-/// It has called another instance.
+/// The client has called another instance.
 pub(crate) fn check<'a>(mut offered: impl Iterator<Item = &'a [u8]>, workload: &str) -> io::Result<()> {
     match offered.find_map(|protocol| protocol.strip_prefix(PREFIX)) {
         // A workload registers with dashes in place of dots.

@@ -71,7 +71,8 @@ pub(crate) struct ListenerGeneration {
     secret_names: CountedMap<Arc<str>>,
     /// The TLS contexts with CAs and CRLs in files, and the content of those files when this generation was created.
     ca_files: Vec<(Arc<DownstreamTls>, Option<SecretContent>)>,
-    /// It stays if only routes have changed, so that they cause no new verification of every JWT.
+    /// The version of the listener's policies. It stays the same if only routes have changed, so that a route change
+    /// does not verify every JWT again.
     policy_version: u64,
     /// The routing version of the snapshot when this generation was created.
     routing_version: u64,
@@ -153,7 +154,7 @@ struct OpenListener {
     current: Arc<ArcSwap<ListenerGeneration>>,
     stop_accepting: CancellationToken,
     stop: CancellationToken,
-    /// It stays open when the proxy stops accepting.
+    /// Whether the listener stays open when the proxy stops accepting on the others.
     outlives_drain: bool,
     /// Notifies its connections that they get no more configuration.
     _removed: DropGuard,
@@ -177,7 +178,7 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<ProxyShared>,
-    /// Only with `outbound`.
+    /// The state of the application's outbound connections. `None` if the proxy has no `outbound` listener.
     application: Option<Arc<ApplicationState>>,
     hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
@@ -185,11 +186,12 @@ pub(crate) struct Listeners {
     /// See [`Config::wildcard_address`].
     wildcard: IpAddr,
     has_application: bool,
-    /// Inbound listeners wait for this.
+    /// Cancelled when the application listens. The inbound listeners do not open before then.
     application_listening: Option<CancellationToken>,
-    /// `None` for a gateway, whose listeners accept all users.
+    /// The local users that may connect. `None` for a gateway, whose listeners accept all users.
     users: Option<LocalUsers>,
-    /// Only if the node agent has started the proxy.
+    /// Serves the inbound connections that bypass mTLS and policies. `None` unless the node agent has started the
+    /// proxy.
     bypass: Option<Arc<bypass::Bypass>>,
     udp_sessions: udp::SessionLimit,
     open: HashMap<Arc<str>, OpenListener>,
@@ -271,7 +273,8 @@ impl Listeners {
         self.failed.values().map(|failed| failed.next).min()
     }
 
-    /// Whether a listener waits for the application. That of a parent process continues without a gap.
+    /// Whether a listener must wait until the application listens. One that is inherited in a hot restart does not
+    /// wait, so that its port has no gap.
     fn is_deferred(&self, config: &ListenerConfig) -> bool {
         self.application_listening.is_some()
             && config.direction == Direction::Inbound
@@ -457,7 +460,7 @@ pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>>
     let one = |_| {
         let socket = net::bind(address, true)?;
         socket.set_nonblocking(true)?;
-        // Accepted connections inherit it.
+        // Accepted connections inherit the keepalive settings of the listening socket.
         keep_alive(&socket, &SLOW_KEEPALIVE)?;
         socket.listen(BACKLOG)?;
         Ok(socket.into())

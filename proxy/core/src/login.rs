@@ -90,7 +90,7 @@ pub(crate) struct Browser<'a> {
 }
 
 impl Browser<'_> {
-    /// Its session, whose tokens are refreshed if necessary. `None` if the user has to log in.
+    /// The browser's session, whose tokens are refreshed if necessary. `None` if the user has to log in.
     pub(crate) async fn valid_session(&mut self, login: &Arc<Login>) -> Result<Option<Session>, LoginError> {
         self.shared.logouts.loaded(login).await;
         let Some(mut session) = self.session(login).filter(|session| now() < session.ends(login)) else {
@@ -149,7 +149,8 @@ impl Browser<'_> {
         Ok(format!("{}{target}", self.cookies.origin.0))
     }
 
-    /// Ends all its sessions, even if a provider is down. Returns the URL of a provider's logout page, if there is one.
+    /// Ends all sessions of the browser, even if a provider is down. Returns the URL of a provider's logout page, if
+    /// there is one.
     pub(crate) async fn log_out(&mut self, logins: &[Arc<Login>]) -> Result<Option<String>, LoginError> {
         // All sessions end before the first call, during which the browser may cancel the request.
         let mut ended = Vec::new();
@@ -175,7 +176,7 @@ impl Browser<'_> {
         Ok(url)
     }
 
-    /// The session in its cookie, unless that has expired or the user has logged out.
+    /// The session in the browser's cookie, unless it has expired or the user has logged out.
     pub(crate) fn session(&self, login: &Login) -> Option<Session> {
         let session: Session = self.key(login).open("session", &self.cookies.get(&login.name, self.domain(login)))?;
         (session.id.user.len() <= USER_BYTES_MAX && !self.shared.logouts.contains(login, &session)).then_some(session)

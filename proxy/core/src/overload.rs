@@ -239,7 +239,8 @@ pub(crate) fn reserve_queued_head(headers: &mut http::HeaderMap, bytes: usize) {
         http::HeaderValue::from_maybe_shared(with_guard(Bytes::copy_from_slice(value.as_bytes()), transfer))
     {
         *value = guarded;
-        // Otherwise HPACK's dynamic table would keep the value.
+        // A sensitive value stays out of HPACK's dynamic table, which would keep the value, and with it the
+        // reservation.
         value.set_sensitive(true);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken
         agent.stop_without_deregistering();
     }
     if let Some(application) = &config.application {
-        // Its last calls still need endpoints and certificates.
+        // The agent runs until the application has exited, whose last calls still need endpoints and certificates.
         application.should_exit.cancel();
         application.exited.cancelled().await;
     }

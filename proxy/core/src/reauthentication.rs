@@ -59,7 +59,7 @@ pub(crate) struct ChannelBinding {
 }
 
 impl ChannelBinding {
-    /// `None` until the handshake completes.
+    /// Exports the channel binding of a connection. `None` until the handshake completes.
     pub(crate) fn of<Side>(connection: &ConnectionCommon<Side>) -> Option<Self> {
         let both = connection.export_keying_material([0; 2 * size_of::<Secret>()], EXPORTER_LABEL, None).ok()?;
         Some(Self { client: *both.first_chunk()?, server: *both.last_chunk()? })
@@ -70,7 +70,7 @@ impl ChannelBinding {
 pub(crate) struct PeerCertificate {
     pub(crate) not_after: SystemTime,
     root: RootId,
-    /// `None` for one that is not of the mesh.
+    /// Watches for the certificate's revocation. `None` for a certificate from outside the mesh.
     revocation: Option<RevocationWatch>,
 }
 
@@ -86,7 +86,7 @@ impl PeerCertificate {
         Some(Self { not_after: tls::not_after(chain)?, root: RootId::default(), revocation: None })
     }
 
-    /// Waits until it is revoked.
+    /// Waits until the certificate is revoked.
     pub(crate) async fn revoked(&self) {
         match &self.revocation {
             Some(revocation) => revocation.revoked().await,
@@ -277,8 +277,8 @@ impl OutboundBinding {
         }
     }
 
-    /// Waits until the CA of either certificate is superseded, and this proxy has a certificate of the active one. Only
-    /// an attempt shows whether the server has.
+    /// Waits until the CA of either certificate is superseded, and this proxy has a certificate of the active CA. Only
+    /// an attempt to reauthenticate shows whether the server has a new certificate, too.
     async fn ca_rotated(&self) {
         tokio::select! {
             () = superseded(&self.own_rotation) => {}
@@ -294,7 +294,8 @@ impl OutboundBinding {
         self.own_not_after.min(self.server_certificate.not_after)
     }
 
-    /// The time after one of `parts` equal parts of what is left. `None` if nothing is.
+    /// The time of the next attempt: after `1 / parts` of the time until a certificate expires. `None` if one has
+    /// expired.
     fn next_attempt(&self, parts: u32) -> Option<SystemTime> {
         let now = SystemTime::now();
         Some(now + (self.not_after().duration_since(now).ok()? / parts).max(RETRY_MIN))

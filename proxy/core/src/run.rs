@@ -114,7 +114,8 @@ pub async fn run_captured(
         () = config.hot_restart.replaced.cancelled() => None,
         error = agent.failure() => Some(error),
     };
-    // It stays open until this function returns, which the current process waits for when it stops.
+    // A replaced proxy keeps this socket open until this function returns. The current process waits for it to close
+    // when it stops.
     let child_socket = config.hot_restart.take_child_socket();
     let aborted = if config.hot_restart.replaced.is_cancelled() {
         // The child process keeps the WorkloadEntry.
@@ -135,14 +136,14 @@ pub async fn run_captured(
             () = finish_connections(&workers, &exclusive) => {}
             _ = drained => {}
             Some(()) = OptionFuture::from(released) => {}
-            // Such as a revocation. The error is returned below.
+            // A fatal error, such as a revoked certificate, ends the wait. The error is returned below.
             _ = config.supervisor.fatal() => {}
         }
         workers.drain(Duration::ZERO).await + workers.application_connections.len()
     } else {
         ready.set(false);
-        // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this
-        // one.
+        // The API usage is saved early, because without the control plane, stopping takes longer than a container's
+        // grace period. The final save replaces this one.
         saved_usage::save(&usage_dir, shared.usage.unreported()).await;
         // A sidecar stops after its application, which has run the preStop hook.
         if config.is_in_pod() && config.role == Role::Gateway && failure.is_none() {
@@ -205,7 +206,7 @@ async fn drain_with_parents(workers: &Workers, shared: &ProxyShared, config: &Co
     tokio::select! {
         () = &mut others => own.await,
         aborted = &mut own => {
-            // Those that take longer exit with this process.
+            // Replaced processes that drain for longer than the drain time exit together with this process.
             let _late = timeout(shared.drain_times.drain_time(), others).await;
             aborted
         }
@@ -242,7 +243,7 @@ impl DataPlane {
             resolver.clone(),
             telemetry.clone(),
             limits.dns_endpoints_max,
-            // The clients of a gateway are on other hosts.
+            // A gateway's DNS clusters may not resolve to loopback, because its clients are on other hosts.
             config.role == Role::Sidecar && config.passes_through_to_loopback(),
         );
         let shared = Arc::new(ProxyShared::new(config, credentials, telemetry, resolver.clone(), clusters.clone()));
@@ -386,7 +387,7 @@ fn own_workload(config: &Config) -> Workload {
 /// Closes upstream connections that have been idle for too long, and all idle ones when there are more than `budget`
 /// allows.
 async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>, budget: Arc<UpstreamBudget>) {
-    /// No idle timeout is longer.
+    /// No idle timeout is longer than this. A sweep that looks this far ahead therefore closes all idle connections.
     const IDLE_TIMEOUT_MAX: Duration = Duration::from_hours(24);
     loop {
         let ahead = tokio::select! {

@@ -19,7 +19,7 @@ const FILE: &str = "quotas.pb";
 /// The time between two looks for the file.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Writes the file. The limiter must have stopped.
+/// Saves the limiter's quotas in the state directory. The limiter must have stopped.
 pub(crate) async fn save(dir: &StateDir, limiter: &Limiter) {
     let Some(quotas) = limiter.save_quotas() else { return };
     if let Err(error) = blocking(dir, move |dir| dir.write(FILE, &quotas.encode_to_vec())).await {

@@ -70,7 +70,7 @@ where
     }
 }
 
-/// One file that fails does not block the others.
+/// Reports all saved usage files. One file that fails does not block the others.
 async fn report_all<Call>(dir: &StateDir, call: &impl Fn(ReportUsageRequest) -> Call) -> io::Result<()>
 where
     Call: Future<Output = Result<(), Status>>,

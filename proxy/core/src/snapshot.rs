@@ -66,7 +66,7 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: PersistentMap<Arc<str>, Arc<Cluster>>,
     pub(crate) routes: PersistentMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: PersistentMap<Arc<str>, SecretContent>,
-    /// Those of the secrets that hold API clients.
+    /// The API clients of all secrets that hold any.
     pub(crate) api_clients: Arc<ApiClients>,
     /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked
     /// again then.
@@ -74,13 +74,13 @@ pub(crate) struct Snapshot {
     /// The route tables whose newest version is not active yet.
     warming_tables: Vec<Arc<str>>,
     retired_tables: Option<Arc<RetiredTables>>,
-    /// `None` without on-demand xDS: the proxy has all hosts that it can call.
+    /// The hosts that on-demand xDS has loaded. `None` without on-demand xDS: the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
     services: OnceLock<ServiceIndex>,
 }
 
 impl Snapshot {
-    /// Its hosts and instances. The first call builds the index.
+    /// The index of the snapshot's hosts and instances. The first call builds it.
     pub(crate) fn services(&self) -> &ServiceIndex {
         self.services.get_or_init(|| ServiceIndex::new(self.clusters.values()))
     }
@@ -117,7 +117,7 @@ pub(crate) struct SnapshotBuilder {
     /// The mesh's trust bundle, its external CAs, and the secrets that accepted listeners and clusters refer to.
     secret_names: Subscription,
     api_clients: Arc<ApiClients>,
-    /// Those of the secrets that hold the roots of other trust domains.
+    /// The trust bundles of other trust domains, by the name of their secret.
     pub(crate) federated: BTreeMap<Arc<str>, TrustBundle>,
     changed_access_secrets: Vec<Arc<str>>,
     pub(crate) hosts: SubscribedHosts,
@@ -202,7 +202,8 @@ impl SnapshotBuilder {
         same_name(name, &table.name)?;
         self.virtual_hosts.remove_table(name);
         let rejected = mem::take(&mut table.rejected);
-        // By this, the hosts of an earlier run are subscribed to again.
+        // A table that is restored from disk adds its host here, so the proxy subscribes to the hosts of its earlier
+        // run again.
         if let Some(host) = host_of_table(name) {
             self.hosts.add(host);
         }

@@ -104,7 +104,7 @@ struct Upstream {
 }
 
 impl Upstream {
-    /// Adds each endpoint that it tries to `tried`.
+    /// Connects to an endpoint of the cluster, and adds each endpoint that it tries to `tried`.
     async fn open(
         cluster: &Cluster,
         instance: Option<&Instance>,
@@ -160,12 +160,12 @@ impl ConnectAttempt {
         Self { cluster: found, endpoint: tried.pop().map(|id| id.address), outcome }
     }
 
-    /// The name of its cluster, if it has succeeded.
+    /// The name of the cluster, if the attempt has succeeded.
     pub(crate) fn connected_cluster(&self) -> Option<Arc<str>> {
         self.cluster.as_ref().filter(|_| self.outcome.is_ok()).map(|cluster| cluster.config.name.clone())
     }
 
-    /// The namespace of its cluster's service.
+    /// The namespace of the service that the attempt connects to.
     pub(crate) fn namespace(&self) -> Option<&str> {
         Some(&*self.cluster.as_ref()?.config.service.namespace).filter(|namespace| !namespace.is_empty())
     }
@@ -193,7 +193,7 @@ impl ConnectAttempt {
         if !socket.input.is_empty() {
             return true;
         }
-        // The kernel reports a reset only once.
+        // A read error is stored as the attempt's outcome, because the kernel reports a reset only once.
         let read = poll_fn(|cx| socket.poll_fill(cx)).await;
         read.map_err(|error| self.outcome = Err(ConnectFailure::Io(error).into())).is_ok_and(|read| read > 0)
     }
@@ -216,7 +216,8 @@ pub(crate) async fn serve(
         Ok(Upstream { socket, mut timeouts, _in_flight, _permit, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
             let is_reset = relay(shared, account, client, socket, timeouts, &report.counters).await;
-            // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
+            // A reset counts only if the client has sent data and the server has not. Some servers always close by a
+            // reset, and a client that has sent nothing is a probe.
             report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));
         }
         // A captured application sees a direct connection to the server, so the failure reaches it as an error.

@@ -51,7 +51,7 @@ pub(crate) struct TlsFiles<T> {
 struct Loader<T> {
     paths: Vec<PathBuf>,
     load: Box<dyn Fn() -> Result<T, LoadError> + Send + Sync>,
-    /// Never held during a system call.
+    /// The loaded content. This lock is never held during a system call, which may block forever.
     state: Mutex<LoadState<T>>,
 }
 

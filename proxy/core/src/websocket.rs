@@ -13,7 +13,7 @@ use message::{
 };
 use sha1::{Digest, Sha1};
 
-/// A server appends it to the client's key. Source: RFC 6455, section 1.3.
+/// A server appends this GUID to the client's `Sec-WebSocket-Key` before hashing it. Source: RFC 6455, section 1.3.
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// Sets the headers of a message that switches protocols.

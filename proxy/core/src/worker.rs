@@ -50,7 +50,7 @@ pub(crate) struct ProxyShared {
     pub(crate) limiter: Limiter,
     pub(crate) concurrency: Arc<ClientConcurrency>,
     pub(crate) password_checks: PasswordChecks,
-    /// Most proxies never need it.
+    /// The state of OIDC logins. It is created on first use, because most proxies never need it.
     pub(crate) logins: std::sync::LazyLock<Logins>,
     pub(crate) usage: UsageCounters,
     pub(crate) authz_cache: Arc<AuthzCache>,
@@ -70,7 +70,7 @@ pub(crate) struct ProxyShared {
     /// Cancelled when the open connections of a stopping application should drain, while its peers may still open new
     /// ones.
     pub(crate) terminating: CancellationToken,
-    /// Hosts outside the mesh.
+    /// Resolves the hosts outside the mesh, and keeps a cluster for each.
     pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,

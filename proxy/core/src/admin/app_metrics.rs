@@ -28,7 +28,8 @@ use super::{Reply, text};
 
 /// Two documents of this format can be concatenated, unlike those of `OpenMetrics`.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Below Prometheus' default timeout of 10 s, so that the sidecar's metrics still arrive.
+/// The timeout for scraping the application. It is below Prometheus' default of 10 s, so that the sidecar's metrics
+/// still arrive.
 const TIMEOUT: Duration = Duration::from_secs(9);
 const BYTES_MAX: usize = 32 << 20;
 /// How long a result is reused. The port is open to all clients, which must not be able to load the application.
@@ -38,7 +39,8 @@ const UP: &str = "meshstore_application_scrape_up";
 /// The metrics endpoint of the application.
 pub(super) struct AppMetrics {
     url: Uri,
-    /// It stays locked during a scrape, for at most [`TIMEOUT`], so that concurrent requests share that scrape.
+    /// The last scrape. The lock is held during a scrape, for at most [`TIMEOUT`], so that concurrent requests share
+    /// that scrape.
     last: Mutex<Option<Scrape>>,
 }
 

@@ -38,19 +38,20 @@ const ISTIO_READY_PATH: &str = "/healthz/ready";
 /// The minimum time for which a terminating gateway accepts connections, in which kube-proxy and load balancers remove
 /// it.
 const GATEWAY_WAIT_MIN: Duration = Duration::from_secs(2);
-/// The maximum time, if some proxies do not acknowledge its termination.
+/// The maximum time for which a terminating gateway waits for other proxies to acknowledge its termination.
 const GATEWAY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// For how long after the `preStop` hook plaintext HTTP connections are drained. Source: Kubernetes' default grace
 /// period.
 const DRAIN_PERIOD: Duration = Duration::from_secs(30);
-/// The kubelet cannot stop a pod while its `postStart` hook runs, so that must end.
+/// How long the `postStart` hook waits for the proxy. The hook must end, because the kubelet cannot stop a pod while it
+/// runs.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause between two calls to the control plane.
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the result of a probe is reused. The kubelet's shortest period is a second.
 const RESULT_TTL: Duration = Duration::from_millis(250);
-/// Source: the kubelet.
+/// The most requests of one HTTP probe that follows redirects. Source: the kubelet.
 const PROBE_REQUESTS_MAX: usize = 10;
 
 /// When a probe has last finished, and whether it has passed.
@@ -58,7 +59,7 @@ type LastResult = Mutex<Option<(Instant, bool)>>;
 
 /// The server of the status port.
 pub(crate) struct StatusPort {
-    /// The pod's.
+    /// The pod's IP address.
     address: IpAddr,
     ready: Arc<SharedFlag>,
     needs_redirect_rules: bool,
@@ -66,7 +67,7 @@ pub(crate) struct StatusPort {
     app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
-    /// `None` without a data plane.
+    /// The proxy's metrics. `None` if the process runs without the built-in data plane.
     telemetry: Option<Arc<Telemetry>>,
     app_metrics: Option<AppMetrics>,
 }
@@ -195,7 +196,7 @@ impl StatusPort {
             ),
         };
         let authority = authority.parse::<Authority>().map_err(http::Error::from)?;
-        // Applications recognize probes by it, and omit them from their logs.
+        // Applications recognize probes by the kubelet's `User-Agent`, and omit them from their logs.
         let user_agent = headers.get(USER_AGENT).filter(|value| is_kubelet(value.as_bytes()));
         let defaults: HeaderMap = user_agent.map(|value| (USER_AGENT, value.clone())).into_iter().collect();
         probe::run_on_workload(&probe.method(authority, defaults), tcp, probe.is_https).await

@@ -123,7 +123,7 @@ pub(super) struct Log {
     base_bytes: u64,
     /// The size of all `records`. The rest of the file is dead.
     live_bytes: u64,
-    /// The file lacks a change, so no later batch may follow.
+    /// Whether a failed save has left a change out of the file. The next save must then compact, and not append.
     is_behind: bool,
     /// When to compact the log even if few of its bytes are dead.
     compact_at: Option<Instant>,
@@ -165,7 +165,7 @@ impl Log {
         self.is_behind = true;
         // A compaction needs no more of the file than its saved records, so it may succeed after a failed append.
         if is_due || !self.append(dir, &keys).unwrap_or(false) {
-            // This is the time of the next attempt if the compaction fails.
+            // If the compaction fails, it is tried again at this time.
             self.compact_at = Some(now + SECRET_RETENTION);
             self.compact(dir)?;
         }

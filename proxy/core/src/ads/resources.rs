@@ -28,7 +28,7 @@ pub(crate) struct Resources {
     accepted: Arc<Mutex<BTreeMap<&'static str, ByName>>>,
     unsaved: Arc<Mutex<UnsavedChanges>>,
     committed: Arc<Notify>,
-    /// Its key is random, so a tenant cannot craft two contents with the same hash.
+    /// Hashes the content of resources. The key is random, so a tenant cannot craft two contents with the same hash.
     hasher: RandomState,
 }
 
@@ -139,7 +139,7 @@ impl Resources {
         self.committed.notify_one();
     }
 
-    /// Waits for a commit. One that has happened since the last call counts.
+    /// Waits until changes are committed. Returns at once if there was a commit since the last call.
     pub(super) async fn committed(&self) {
         self.committed.notified().await;
     }

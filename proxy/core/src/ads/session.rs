@@ -118,7 +118,7 @@ async fn unless_lost<T>(
 
 struct Session {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
-    /// Sent once, in the first request.
+    /// The xDS node, which is sent only in the stream's first request.
     node: Option<Node>,
     /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,

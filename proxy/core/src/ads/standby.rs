@@ -31,7 +31,7 @@ use crate::{
 };
 
 const FILE: &str = "standby.pb";
-/// Between attempts on one connection.
+/// The backoff between attempts to open the standby stream on one connection.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_mins(1));
 
 /// Restores the standby configuration from disk, and keeps it up to date until `stop`.
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let standby = &shared.awaited_hosts.standby;
     let reading = dir.clone();
     if let Ok(Ok(Some(bytes))) = tokio::task::spawn_blocking(move || reading.read(FILE)).await {
-        // A damaged file is as good as none.
+        // A file that cannot be decoded is treated as an empty standby configuration.
         apply(&shared, StandbyResponse::decode(&*bytes).unwrap_or_default());
     }
     let mut saved = standby.lock().digest();

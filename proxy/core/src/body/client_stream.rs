@@ -25,9 +25,10 @@ const INTERIM_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct SharedSocket(pub(crate) Mutex<SharedSocketState>);
 
 pub(crate) struct SharedSocketState {
-    /// `None` after the connection has closed.
+    /// The client's socket. `None` after the connection has closed.
     pub(crate) socket: Option<BufferedSocket>,
-    /// The task checks for a disconnect each time that it runs. The gate spares those checks a read.
+    /// Skips reads until the socket has woken the task. Without this gate, the task's check for a disconnect would cost
+    /// a read on each poll.
     reads: WakeGate,
     /// The rest of the current request's body.
     decoder: Decoder,

@@ -38,11 +38,11 @@ pub(crate) struct FilteredBody<B> {
 
 enum State {
     Waiting(Box<dyn ChunkFilter>),
-    /// With the size of the chunk. The mutex only makes the body `Sync`.
+    /// The filter is working on a chunk of this size. The mutex only makes the body `Sync`.
     Running(Mutex<Filtering>, usize),
     /// The filter has finished, and the rest of the body passes.
     Passing,
-    /// It stays so, because a retry must not send a truncated body as complete.
+    /// The body was aborted. This state is final, because a retry must not send a truncated body as complete.
     Aborted,
 }
 

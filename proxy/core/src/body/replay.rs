@@ -52,7 +52,7 @@ pub(crate) struct Replay {
 struct SharedBody {
     body: StreamingBody,
     attempt: u32,
-    /// `None` if no further attempt is possible.
+    /// What the attempts have read so far. `None` if no further attempt is possible.
     buffered: Option<BudgetedBuffer>,
     ended: bool,
 }
@@ -90,7 +90,7 @@ impl Drop for RetryBuffer {
 }
 
 impl BudgetedBuffer {
-    /// `None` if the frame exceeds the limit or the budget.
+    /// Appends a frame to the buffer. `None` if the frame exceeds the limit or the budget.
     fn with(mut self, frame: &Frame<Bytes>) -> Option<Self> {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         let length =

@@ -27,7 +27,7 @@ pub(crate) struct MirrorBudget {
 /// A mirrored request that has a place in the [`MirrorBudget`].
 pub(crate) struct AdmittedMirror {
     pub(crate) task: Task,
-    /// For the request, and for the bytes of its body that are not sent yet.
+    /// The permits for the mirrored request, and for the bytes of its body that are not sent yet.
     pub(crate) permits: (Permit, Arc<Permit>),
 }
 
@@ -51,7 +51,7 @@ impl MirrorBudget {
 /// What a mirror has not read yet.
 struct Backlog {
     buffer: BodyBuffer,
-    /// It holds one permit for each byte in `buffer`.
+    /// The mirror's share of the byte budget: one permit for each byte in `buffer`.
     permit: Arc<Permit>,
     state: State,
     reader: Option<Waker>,
@@ -72,7 +72,7 @@ pub(crate) struct Tee {
 /// The body of a mirrored request.
 pub(crate) struct MirroredBody {
     backlog: Arc<Mutex<Backlog>>,
-    /// `None` while the length is unknown.
+    /// The bytes that are left of the body. `None` while its length is unknown.
     bytes_left: Option<u64>,
 }
 

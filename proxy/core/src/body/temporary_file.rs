@@ -40,7 +40,7 @@ use crate::overload::{Permit, Permits};
 const READ_BYTES: usize = 64 << 10;
 /// Concurrent file operations, each of which takes a thread. Further operations wait.
 const OPERATIONS_MAX: usize = 8;
-/// Freeing a larger file would block a worker for milliseconds.
+/// Closing a file above this size would block a worker for milliseconds, while the kernel frees it.
 const LARGE_FILE_BYTES: u64 = 8 << 20;
 /// Time between two log lines about bodies that could not be stored.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
@@ -70,7 +70,8 @@ pub(crate) struct DiskBudget {
     usage: Mutex<DiskUsage>,
     /// The same bytes as in `usage`, by namespace.
     permits: Arc<Permits>,
-    /// Each upload with a file subscribes. One that lags behind misses the older messages.
+    /// Tells uploads to give up their files. Each upload with a file subscribes, and one that lags behind misses the
+    /// older messages.
     pub(super) shed: broadcast::Sender<Shed>,
 }
 
@@ -89,7 +90,7 @@ struct DiskReservation {
     permit: Permit,
 }
 
-/// The beginning of one body.
+/// A temporary file that holds the first part of one request body.
 pub(super) struct TemporaryFile {
     file: Arc<File>,
     length: u64,
@@ -107,7 +108,7 @@ pub(super) struct FileReader {
 
 impl DiskBudget {
     pub(crate) fn new(limits: &Limits, directory: PathBuf) -> Arc<Self> {
-        // This is half of the open files that the proxy does not need for sockets.
+        // Temporary files may take half of the file descriptors that the proxy does not need for sockets.
         let files_max = (Limits::sockets_per_side() / 7).max(2) as u64;
         Arc::new(Self {
             directory,

@@ -32,7 +32,7 @@ const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 /// The server name that a client requests: `Host` or SNI.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestedName<S> {
-    /// A reverse proxy may have it from an untrusted client.
+    /// The `Host` header. If the application is a reverse proxy, an untrusted client may have chosen it.
     Host(S),
     ServerName(S),
 }
@@ -56,8 +56,8 @@ pub(crate) struct CapturedRoutes<'a> {
 }
 
 impl CapturedRoutes<'_> {
-    /// Requests the hosts of an address by on-demand xDS, which may show whose it is. In a pod, one that has routes
-    /// needs no name, and is treated as a virtual IP.
+    /// Loads the routes of the destination by on-demand xDS, which may show that its address belongs to the mesh. In a
+    /// pod, an address with routes needs no hostname, and is treated as a virtual IP.
     ///
     /// # Errors
     /// Outside a pod: the address may be an instance's, and the control plane does not respond.
@@ -123,12 +123,12 @@ impl CapturedRoutes<'_> {
     /// reach the default gateway.
     fn is_virtual_ip(self, destination: &Destination) -> bool {
         let Some(IpAddr::V4(ip)) = destination.address.map(|address| address.ip()) else { return false };
-        // A cluster may use that range for its pods.
+        // A Kubernetes cluster may use the range of virtual IPs for its pods.
         virtual_ip::contains(ip) && !self.state.is_in_pod && self.state.resolved.get(&IpAddr::V4(ip)).is_none()
     }
 
-    /// Whether it is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy applies
-    /// there.
+    /// Whether the destination is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy
+    /// applies there.
     fn is_host_loopback(self, destination: &Destination) -> bool {
         let is_allowed = |port| self.state.sockets.iter().any(|sockets| sockets.host_loopback_ports.contains(&port));
         destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
@@ -266,12 +266,12 @@ impl CapturedRoutes<'_> {
         ConnectAttempt::connect(cluster, instance, self.client).await
     }
 
-    /// The cluster of such a connection.
+    /// The cluster for a captured connection that carries no HTTP.
     pub(super) async fn cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
         Ok(original_dst_cluster(self.shared, self.routed_cluster(destination).await?, destination, self.client).await?)
     }
 
-    /// It has the route that `CONNECT` would have.
+    /// The cluster that the routes choose for a TCP connection, which is routed as a `CONNECT` request would be.
     async fn routed_cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
         if self.is_host_loopback(destination) {
             return tcp::cluster(self.shared, &PASSTHROUGH_CLUSTER.into());

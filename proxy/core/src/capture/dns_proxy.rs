@@ -47,8 +47,8 @@ const TASKS_MAX: usize = 256;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where the application cannot fail over itself, the next server is tried after this time.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
-/// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long
-/// there.
+/// How long a query for a name in the cluster domain waits. Resolvers try every short name there first, and an upstream
+/// DNS server seldom has that domain, so the search must not wait long.
 const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
 /// A resolver may time out, and continue its search, before on-demand xDS does. Its shortest timeout is a second.
 const SLOW_LOAD: Duration = Duration::from_millis(500);
@@ -107,7 +107,7 @@ async fn serve_family(
 async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, client: SocketAddr) {
     // The redirect has lost the original destination.
     if let Some(response) = respond(&egress, &query, None, DnsTransport::Udp).await {
-        // If it is lost, the application retries.
+        // If the response is lost, the application's resolver retries.
         let _lost = socket.send_to(&response, client).await;
     }
 }
@@ -138,7 +138,9 @@ pub(super) async fn respond(
     }
     let (name, kind) = (name_of(query), query.query_type());
     let respond_locally = |code, records| local_response(&message, code, records, transport);
-    // A Service is what the search is for. Any other host would replace it, also that of a ServiceEntry.
+    // The response code if the resolver's search has already ended at an earlier search domain. Only a Service still
+    // resolves then: any other host, also that of a ServiceEntry, could take the place of the Service that the
+    // application means.
     let ended = || {
         let snapshot = shared.snapshot.load();
         let is_service = |host: &str| state.names.find(&snapshot, host).is_some_and(|found| found.is_service);
@@ -147,7 +149,8 @@ pub(super) async fn respond(
         let code = state.searches.code_for(&name, kind, &state.resolver.search_domains(), may_be_service)?;
         (!is_service(port_and_host(&name).map_or(&name, |(_, host)| host))).then_some(code)
     };
-    // After a failure, this query may be the one that finds the control plane again.
+    // A search that has ended with SERVFAIL gets no immediate response, because this query may reach the control plane
+    // again.
     if let Some(code) = ended().filter(|code| *code != ResponseCode::ServFail) {
         return respond_locally(code, Vec::new());
     }

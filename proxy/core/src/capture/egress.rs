@@ -18,9 +18,9 @@ use crate::{
 /// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectDecision {
-    /// The proxy accepts it.
+    /// The proxy accepts the connection.
     Accept,
-    /// It is refused.
+    /// The connection is refused.
     Refuse,
     /// The host has no route to the server, or has received an ICMP error.
     Unreachable(Unreachable),
@@ -63,7 +63,8 @@ impl Egress {
     /// mesh.
     pub async fn decide_connect(&self, client: SocketAddr, server: SocketAddr) -> ConnectDecision {
         let Self { shared, state } = self;
-        // The application does not listen there yet. On the host, its own sidecar does.
+        // The application calls its own port before it listens there. On the host, that address would reach its own
+        // sidecar.
         if state.own_ports.contains(&server) {
             return ConnectDecision::Refuse;
         }
@@ -119,12 +120,13 @@ impl Egress {
         self.route_datagrams(client, instance, preferred).await
     }
 
-    /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand
-    /// xDS has evicted its address: many flows would otherwise load and evict one another's forever.
+    /// Whether an open UDP flow may keep the `target` that [`Self::datagram_target`] has given it. An address that
+    /// on-demand xDS has evicted is not loaded again for this check, or many flows would keep evicting one another's
+    /// addresses.
     pub async fn still_allows_datagrams(&self, client: SocketAddr, server: SocketAddr, target: SocketAddr) -> bool {
         let instance = self.state.instance_address(&self.shared, server, Some(target)).unwrap_or(server);
         if self.needs_loading(instance) {
-            // Otherwise its instance has gone, and another one has been chosen.
+            // Any other result means that the flow's instance has gone, and that another instance has been chosen.
             return instance == server || instance == target;
         }
         self.route_datagrams(client, instance, Some(target)).await == Some(target)
@@ -140,7 +142,7 @@ impl Egress {
     fn datagram_destination(&self, address: SocketAddr) -> Option<Destination> {
         let Self { shared, state } = self;
         match state.endpoint_at(&shared.snapshot.load(), address) {
-            // Any server may be at an unverified address, and no mTLS would tell.
+            // An unverified address needs a route: any server may be there, and UDP has no mTLS to detect that.
             Some((_, endpoint)) => endpoint.is_address_unverified.then(|| Destination::of_address(address)),
             None => Some(state.destination(shared, address)),
         }

@@ -29,7 +29,7 @@ use tokio::{
 use super::TestListener;
 
 const LIMITS: HeadLimits = HeadLimits { bytes: 1 << 20, headers: 500, target_bytes: 1 << 20, requires_crlf: false };
-/// Longer than all timeouts of a connection, for each of many requests.
+/// A connection that lasts this long counts as hung. The time exceeds the sum of all timeouts of many requests.
 const HANG: Duration = Duration::from_hours(24 * 100);
 
 /// Sends bytes through a proxy. The first of `bytes` chooses the proxy's role, whether the connection drains, and
@@ -70,7 +70,7 @@ pub fn http1_connection(bytes: &[u8]) {
 struct Request {
     method: Method,
     fingerprint: u64,
-    /// As far as it is well formed.
+    /// The request's body, as far as it is well formed.
     body: Vec<u8>,
     is_complete: bool,
 }
@@ -218,7 +218,7 @@ fn response(request: &RequestHead, behaviour: u8) -> (String, bool) {
 
 fn check_responses(received: &[u8], requests: &[Request]) {
     let mut input = BytesMut::from(received);
-    // One more, for the rejection of what follows the last request.
+    // There may be one response more than requests: the rejection of the bytes that follow the last request.
     for request in requests.iter().map(Some).chain([None]) {
         let method = request.map_or(&Method::GET, |request| &request.method);
         let parsed = loop {

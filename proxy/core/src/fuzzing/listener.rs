@@ -46,7 +46,7 @@ const CLUSTER: &str = "backend";
 /// A listener that allows upgrades, with one route for all requests, and a cluster with one endpoint.
 pub(crate) struct TestListener {
     pub(crate) direction: TrafficDirection,
-    /// Without its routes and filters.
+    /// The HTTP connection manager, without its routes and filters.
     pub(crate) manager: HttpConnectionManager,
     /// The configurations of the HTTP filters before the router.
     pub(crate) filters: Vec<Any>,

@@ -208,7 +208,8 @@ impl ForwardedRequest {
 }
 
 impl AuthorizedRequest {
-    /// When it has to be checked again without a change of the configuration. A session can end before its expiry.
+    /// When the request has to be authorized again even if the configuration does not change. A login session is
+    /// checked periodically, because it can end before its expiry.
     fn next_check(&self) -> Option<SystemTime> {
         let Some(CredentialExpiry(expiry)) = self.key_expiry else { return self.grace_end };
         let of_session = self.head.extensions.get::<LoggedIn>().map(|_| SystemTime::now() + STREAM_CHECK_INTERVAL);
@@ -219,7 +220,8 @@ impl AuthorizedRequest {
     fn update_credentials(&mut self, connection: &HttpConnection) -> bool {
         let Some(CredentialExpiry(expiry)) = self.key_expiry else { return false };
         if expiry <= SystemTime::now() {
-            // If the route has lost its login, the filters allow the request. Its timer must not fire again then.
+            // If the route no longer requires a login, the filters allow the request. The past expiry is removed, so
+            // that its timer does not fire again.
             if self.head.extensions.get::<CredentialExpiry>().is_some_and(|of_session| of_session.0 <= expiry) {
                 self.head.extensions.remove::<CredentialExpiry>();
             }
@@ -301,7 +303,8 @@ struct Recheck<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope<'a> {
     All,
-    /// Those before the script of this name. The head has its final target, so scripts replay only their header edits.
+    /// The filters before the script of this name. The head has its final target, so scripts replay only their header
+    /// edits.
     Before(&'a str),
     Finished,
 }

@@ -30,7 +30,7 @@ use crate::{
 
 /// A connection with the latest configuration of its listener. Clones share it.
 ///
-/// A new version wakes nobody. The connection's own task publishes the version, and then polls or wakes its requests.
+/// A new version wakes no task. The connection's own task publishes the version, and then polls or wakes its requests.
 #[derive(Clone)]
 pub(crate) struct ConnectionVersions {
     latest: Arc<LatestVersion>,

@@ -17,8 +17,8 @@ use crate::{
     upstream::{ConnectFailure, HostFailure, SendFailure},
 };
 
-/// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of
-/// metadata.
+/// The longest `grpc-message` of a local reply. Responses can share a body, but each has its own copy of this header.
+/// By default, gRPC clients accept 8 KiB of metadata.
 pub(super) const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The type of a local reply with a body.
@@ -244,7 +244,7 @@ impl Failure {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
                 headers.insert(WORKLOAD_CLOSED, WORKLOAD_CLOSED_VALUE);
             }
-            // As in Envoy.
+            // Envoy also sets this header when a circuit breaker rejects a request.
             Self::Overflow => headers.insert("x-envoy-overloaded", "true"),
             Self::Filter(local_reply) => replace(headers, &local_reply.headers, grpc.is_some()),
             _ => {}

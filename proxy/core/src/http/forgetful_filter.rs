@@ -62,7 +62,8 @@ fn status_bytes(field: &str) -> usize {
     status.split_whitespace().skip_while(|word| *word != field).nth(1).unwrap().parse::<usize>().unwrap() << 10
 }
 
-/// It measures its process, so it needs nextest. Its 300 requests ask for 1,200 MiB.
+/// This test measures the memory of its process, so it needs nextest's process per test. Its 300 requests ask for 1,200
+/// MiB.
 #[tokio::test]
 async fn memory_that_nothing_reserves_is_limited_and_sheds_its_namespace() {
     let limits = Limits { memory_bytes: 512 << 20, ..Limits::default() };

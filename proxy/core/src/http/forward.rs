@@ -73,13 +73,14 @@ pub(super) struct UpstreamRequest<'a> {
     cluster: &'a Cluster,
     worker: usize,
     head: &'a mut RequestHead,
-    /// `None` once an endpoint may have received it.
+    /// The request's body. `None` once an endpoint may have received it.
     body: Option<RequestBody>,
     options: &'a ForwardOptions<'a>,
     attempts: &'a mut Attempts,
     /// The endpoint of the attempt that is under way.
     endpoint: Option<Arc<Endpoint>>,
-    /// The endpoints that a retry avoids. The last one joins them only then, so a first attempt allocates nothing.
+    /// The endpoints that a retry avoids. `last_tried` is added only when a retry begins, so a first attempt allocates
+    /// nothing.
     tried: Vec<EndpointId>,
     last_tried: Option<EndpointId>,
     /// Whether the last response came from a sidecar that could not connect to its workload.
@@ -233,7 +234,7 @@ impl<'a> UpstreamRequest<'a> {
         }
     }
 
-    /// `None` if no endpoint is healthy yet.
+    /// Chooses the endpoint of the next attempt. `None` if no endpoint is healthy yet.
     fn pick_endpoint(&self, now: Instant) -> Result<Option<Arc<Endpoint>>, Failure> {
         if let Some(instance) = self.options.instance {
             return Ok(Some(self.cluster.instance(instance).ok_or(Failure::NoInstance)?.clone()));
@@ -303,7 +304,7 @@ impl<'a> UpstreamRequest<'a> {
                 mark_upgrade(headers, &protocol);
             }
             (StatusCode::SWITCHING_PROTOCOLS, _) => return Err(Failure::BadResponse),
-            // It indicates to the client which protocol to request (RFC 9110, section 15.5.22).
+            // In a 426 response, `Upgrade` tells the client which protocol to request (RFC 9110, section 15.5.22).
             (StatusCode::UPGRADE_REQUIRED, Some(protocol)) => headers.insert(UPGRADE, protocol),
             _ => {}
         }

@@ -130,7 +130,8 @@ impl Drop for Server {
     fn drop(&mut self) {
         let socket = self.shared.0.lock().socket.take();
         if let Some(socket) = socket.filter(|_| self.outgoing.is_close_delimited()) {
-            // Otherwise the client could mistake a partial body for the whole.
+            // This body ends when the connection closes. Without a reset, the client could mistake a partial body for
+            // the whole.
             socket.reset_on_close(true);
         }
     }
@@ -262,7 +263,7 @@ impl Server {
             return Poll::Ready(());
         }
         if self.interim.record_half_close() {
-            // The next poll passes it on.
+            // The task wakes itself, so that its next poll passes the half-close on to the endpoint.
             cx.waker().wake_by_ref();
         }
         self.timer.poll(cx)
@@ -322,7 +323,7 @@ impl Server {
         let keep_alive = self.outgoing.response(head, to, length, keep_alive);
         self.ended = !to.has_body(head.status);
         self.head_bytes = head.headers.http1_bytes_max();
-        // A body may stream for hours.
+        // The response's headers are freed now, because its body may stream for hours.
         head.headers = Headers::default();
         if self.ended {
             body.finish();

@@ -171,7 +171,8 @@ fn poll_streams(
     account: &Account,
     mut is_bomb: impl FnMut(&RequestHead) -> bool,
 ) -> Poll<Result<(), h2::Error>> {
-    // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
+    // If the connection's window cannot cover another stream, uploads could stall each other. Only a mesh client gets a
+    // GOAWAY then: a proxy opens another connection, but some applications would not.
     if !flow_control.cover_streams(account.open_streams() + 1) && client.downstream.info.peer_identity.is_some() {
         connection.graceful_shutdown();
     }
@@ -236,14 +237,15 @@ async fn serve_stream(
         let mut running = pin!(exchange.run(&mut access));
         let mut interim_left = 0..INTERIM_MAX;
         let outcome = poll_fn(|cx| {
-            // First, because a reset also fails the request's body, which would count as a failure of the endpoint.
+            // The reset is checked first, because it also fails the request's body, which would count as a failure of
+            // the endpoint.
             if respond.poll_reset(cx).is_ready() {
                 return Poll::Ready(None);
             }
             let outcome = running.as_mut().poll(cx);
             for mut head in std::iter::from_fn(|| interim.take_next()).filter(|_| interim_left.next().is_some()) {
                 strip_hop_by_hop(&mut head.headers);
-                // The final response fails for the same reason.
+                // An error is ignored here, because sending the final response will fail for the same reason.
                 let _sent = to_h2(head).map(|head| respond.send_informational(head));
             }
             outcome.map(Some)
@@ -279,7 +281,7 @@ async fn serve_stream(
     }
 }
 
-/// `None` if the headers exceed what `h2` can send.
+/// Converts a response's head for `h2`. `None` if the headers exceed what `h2` can send.
 fn to_h2(ResponseHead { status, headers, .. }: ResponseHead) -> Option<http::Response<()>> {
     let mut response = http::Response::new(());
     *response.status_mut() = status;
@@ -369,10 +371,11 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
 /// could lose the GOAWAY frame.
 struct LingeringSocket {
     socket: BufferedSocket,
-    /// Only for a captured application, whose `:authority` does not choose the service.
+    /// Replaces invalid characters in `:authority`. Only a captured application gets this, because its `:authority`
+    /// does not choose the service.
     rewriter: Option<AuthorityRewriter>,
     meter: FrameMeter,
-    /// When it stops discarding.
+    /// When the socket stops discarding input, and closes.
     linger_timer: Option<Pin<Box<Sleep>>>,
 }
 

@@ -14,7 +14,7 @@ use crate::worker::ProxyShared;
 /// The status of a request whose client has not waited for the response. Source: nginx.
 pub(super) const CLIENT_CLOSED: u16 = 499;
 
-/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension.
+/// Takes a request's tokens from its rate limits. The request gets the [`RateLimitDecision`] as an extension.
 ///
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
@@ -54,7 +54,7 @@ pub(super) async fn charge(
 /// happens if the client disconnects.
 pub(super) struct ReservedTokens {
     pub(super) shared: Arc<ProxyShared>,
-    /// Those that are not spent.
+    /// The receipts of the tokens that are reserved, and not spent yet.
     pub(super) receipts: Vec<Receipt>,
     /// The decision of [`Self::take_again`], if that has denied the request.
     pub(super) denial: Option<RateLimitDecision>,

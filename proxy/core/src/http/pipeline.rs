@@ -22,7 +22,8 @@ use super::{
 };
 use crate::body::{ClientBody, RequestBody};
 
-/// A body of at most one frame follows its head immediately.
+/// The longest request body that is read before a local reply. It fits one HTTP/2 frame, so it follows its head
+/// immediately.
 const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
@@ -84,7 +85,7 @@ impl Exchange {
         why: &str,
     ) -> Box<Response> {
         if connection.config.filters.of_route(None).any(|filter| !filter.secret_names().is_empty()) {
-            // The query may have an API key.
+            // The query is removed before the target is logged, because it may have an API key.
             target.truncate(target.find('?').unwrap_or(target.len()));
         }
         let mut exchange =

@@ -53,7 +53,8 @@ pub(super) struct RequestRecord {
     /// Counts the bytes of the request's body. `None` without a body.
     pub(super) body_stats: Option<Arc<BodyStats>>,
     pub(super) attempts: Attempts,
-    /// Who has answered. A request that is dropped before it has a response has lost its client.
+    /// Whether an endpoint or a proxy has answered, and why. A request that is dropped before it has a response counts
+    /// as abandoned by its client.
     pub(super) outcome: Outcome,
     status: u16,
     grpc_status: Option<u32>,
@@ -67,7 +68,7 @@ pub(super) struct RequestRecord {
     /// More data is expected: the rest of a declared length, or the first message of a gRPC call with a deadline. Other
     /// streams may be idle.
     is_body_due: bool,
-    /// Since when the proxy has waited for that.
+    /// Since when the proxy has waited for the response data that is due.
     stalled: Option<Instant>,
     /// The time until the head of a response that may be a stream. For gRPC, the time until its first data, if it has
     /// any.
@@ -78,7 +79,8 @@ pub(super) struct RequestRecord {
     pub(super) client_version: Version,
     /// The permit that counts the request against its client's concurrency limit, if the route has such a limit.
     pub(super) concurrency: Option<Box<ConcurrencyPermit>>,
-    /// Copies of the heads, and much else. Only if a log, a trace, a tap or a command operator needs them.
+    /// The full details of the request, with copies of its heads. They are kept only if a log, a trace, a tap or a
+    /// command operator needs them.
     details: Option<Box<StreamInfo>>,
     trace: Option<Box<Trace>>,
     /// The call of an API client, until it is counted.

@@ -19,7 +19,8 @@ pub(super) struct Response {
     pub(super) body: ResponseBody,
     /// Whether the proxy has generated the response, and not an endpoint.
     pub(super) is_local: bool,
-    /// Who has answered. A response from an endpoint may be the local reply of its sidecar.
+    /// Whether a workload or a proxy has answered, and why. A response from an endpoint may be the local reply of its
+    /// sidecar.
     pub(super) outcome: Outcome,
 }
 

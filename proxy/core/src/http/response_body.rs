@@ -32,15 +32,16 @@ pub(crate) struct ResponseBody {
     /// Runs while the request continues after its response.
     upload_timer: Option<Pin<Box<Sleep>>>,
     record: Option<Box<RequestRecord>>,
-    /// Only for a client of gRPC-Web.
+    /// Translates the body to gRPC-Web, if the client speaks that protocol.
     encoder: Option<Box<ResponseEncoder>>,
-    /// Until the end of a compressed body.
+    /// Compresses the body. `None` if the body is not compressed, or has ended.
     compressor: Option<Box<BodyCompressor>>,
-    /// They wait for the end of a body that is compressed, or that was read ahead.
+    /// The trailers, held back until the end of a body that is compressed or was read ahead.
     trailers: Option<Box<HeaderMap>>,
     /// See [`Self::count_backlog`].
     backlog: Option<net::Reservation>,
-    /// Only for a request of the proxy itself, which has no record. It counts that request until the body is dropped.
+    /// Counts a request of the proxy itself in the memory budget, until this body is dropped. Such a request has no
+    /// record.
     pub(super) own_request: Option<net::Reservation>,
 }
 
@@ -57,7 +58,7 @@ enum Inner {
     Empty,
     Full(Bytes),
     H2(Incoming),
-    /// The connection of `pooled` delivers it.
+    /// The body is read from the HTTP/1.1 connection in `pooled`.
     H1,
     /// The endpoint has switched to another protocol.
     Tunnel(Box<dyn ByteStream>),
@@ -330,7 +331,7 @@ impl ResponseBody {
         }
     }
 
-    /// The frame that the client gets for one of the endpoint. `None` is the end of the body.
+    /// Compresses a frame from the endpoint, and returns the frame for the client. `None` is the end of the body.
     fn compressed(&mut self, frame: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, BodyError> {
         let Some(mut compressor) = self.compressor.take() else { return Ok(frame) };
         let data = match frame.map(Frame::into_data) {

@@ -58,22 +58,24 @@ pub(crate) struct AcceptLoop {
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections. HTTP connections are drained.
     pub(super) stop_accepting: CancellationToken,
-    /// Cancelled when its connections get the drain timeout, too. A hot restart does not do that.
+    /// Cancelled when the listener closes, which starts the drain timeout of its connections. A hot restart does not
+    /// cancel it.
     pub(crate) closed: CancellationToken,
     /// [`ProxyShared::terminating`], unless the listener's connections outlast that.
     pub(super) terminating: Option<CancellationToken>,
     /// Cancelled when the listener gets no more configuration.
     pub(super) removed: CancellationToken,
-    /// How long its connections may drain after that, unless the drain time is shorter.
+    /// How long connections may drain after their listener is removed, unless the drain time is shorter.
     pub(super) removal_grace: Duration,
     /// Whether the proxy runs under `meshstore run`.
     pub(super) has_application: bool,
-    /// Only for the listener of an application's outbound connections, which the kernel redirects to it or `CONNECT`
-    /// opens.
+    /// The application's state, if this listener takes its outbound connections, which the kernel redirects or
+    /// `CONNECT` opens.
     pub(crate) application: Option<Arc<ApplicationState>>,
-    /// Only if the listener is for some users of this host.
+    /// The local users that may connect. `None` if the listener accepts all users.
     pub(super) users: Option<LocalUsers>,
-    /// Only for the inbound listener of a proxy that the node agent has started.
+    /// Serves the connections that bypass mTLS and policies. Only the inbound listener of a proxy that the node agent
+    /// has started has this.
     pub(super) bypass: Option<Arc<Bypass>>,
     pub(super) rejections: RejectionReporter,
 }
@@ -121,7 +123,8 @@ impl AcceptLoop {
         let _accepting = (!self.has_application).then(|| self.connections.token());
         let this = Arc::new(self);
         if let Some(terminating) = &this.terminating {
-            // Later connections are those of peers, which must not be closed before their first request.
+            // Only connections from before the termination drain when it begins. Later ones come from the application's
+            // peers, and must not be closed before their first request.
             let earlier = this.closed.child_token();
             if terminating.run_until_cancelled(this.accept_all(&listener, &earlier)).await.is_none() {
                 earlier.cancel();
@@ -140,7 +143,7 @@ impl AcceptLoop {
             self.stop_accepting.run_until_cancelled(accept()).await.or_else(|| queued.next())
         {
             let address = net::canonical(address);
-            // Before anything else, since the client may close its socket soon.
+            // The client's user is checked first, because the owner of a closed socket cannot be looked up.
             if let Err(error) = self.check_user(&stream, address) {
                 if std::mem::replace(&mut has_warned, true) {
                     tracing::debug!(peer = %address, %error, "connection rejected");
@@ -564,7 +567,7 @@ struct SecuredConnection<'a> {
     io: Io,
     tls_session: Option<TlsSession>,
     identity: Option<SpiffeId>,
-    /// The client's, if the handshake has verified it.
+    /// The client's certificate, if the handshake has verified one.
     certificate: Option<PeerCertificate>,
     binding: Option<BindingGuard<'a>>,
     /// The client's SNI.

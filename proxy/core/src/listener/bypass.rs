@@ -40,7 +40,7 @@ use crate::{overload, tcp, worker::ProxyShared};
 
 /// A client that is silent for this long waits for its server, so it is neither a proxy nor the kubelet.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An upgrade of the agent takes less.
+/// How long the node agent may be absent before the proxy reports it. An upgrade of the agent takes less time.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The refused connections that are examined at the same time.
 const REFUSED_MAX: usize = 256;
@@ -94,7 +94,8 @@ impl Bypass {
         if self.probes.is_empty() { None } else { self.refused.admit(client.ip()) }
     }
 
-    /// `None` if the filter chains apply to a connection. `server` is its original destination.
+    /// Why a connection bypasses the filter chains, or `None` if they apply to it. `server` is its original
+    /// destination.
     pub(super) async fn reason(
         &self,
         config: &ListenerConfig,

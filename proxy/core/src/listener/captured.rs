@@ -46,7 +46,8 @@ pub(super) async fn detect(
     if preconnected.is_none() {
         routes.await_endpoint(&assumed).await;
     }
-    // A real address may have several names.
+    // A connection to a real address is always inspected, because the address may have several names, among which
+    // `Host` or SNI chooses.
     let is_inspected = original_destination.address.is_some() || !routes.is_opaque(&assumed).await;
     let first =
         if is_inspected { client_speaks_first(routes, &assumed, stream, &mut preconnected).await } else { None };

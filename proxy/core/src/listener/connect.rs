@@ -16,7 +16,7 @@ use super::detect::peek_until;
 use crate::{capture::CapturedRoutes, downstream::Destination, tcp::request_line::LINE_TIMEOUT};
 
 const METHOD: &[u8] = b"CONNECT ";
-/// Clients send two or three.
+/// The most headers of a `CONNECT` request. Clients send two or three.
 const HEADERS_MAX: usize = 32;
 
 /// If a connection begins with `CONNECT` to a destination with HTTP routes, opens the tunnel and returns that

@@ -37,12 +37,12 @@ impl CurrentSecret {
         }
     }
 
-    /// Its files, if it comes from any.
+    /// The files that the secret is loaded from, if any.
     pub(super) fn files(&self) -> Option<&Arc<TlsFiles<SecretContent>>> {
         if let Self::Files(files) = self { Some(files) } else { None }
     }
 
-    /// Without content, the handshake fails.
+    /// The secret's current content. `None` makes the handshake fail.
     pub(super) fn content(&self) -> Option<SecretContent> {
         match self {
             Self::Sds(name, shared) => shared.snapshot.load().secrets.get(name).cloned(),

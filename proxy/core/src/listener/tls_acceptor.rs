@@ -30,11 +30,12 @@ use crate::{instance_check, reauthentication, tls_files::TlsFiles, worker::Proxy
 /// The server side of one TLS context.
 pub(super) struct TlsServer {
     config: Arc<ServerConfig>,
-    /// Only with the mesh's mTLS: one for each protocol between our proxies, by precedence.
+    /// One configuration for each internal ALPN protocol of our proxies, by precedence. Empty without the mesh's mTLS.
     internal: Vec<Arc<ServerConfig>>,
-    /// Only for TCP connections from our proxies, which cannot be pooled as those of HTTP are.
+    /// The TLS sessions for resumption. Only TCP connections from our proxies resume, because they cannot be pooled as
+    /// HTTP connections are.
     sessions: SessionCache<ServerConfig>,
-    /// Only if it validates the certificates of clients outside the mesh.
+    /// Verifies the certificates of clients outside the mesh, if the TLS context validates them.
     clients: Option<Arc<EdgeClientVerifier>>,
     /// The files of its certificates and of its clients' CAs.
     files: Vec<Arc<TlsFiles<SecretContent>>>,
@@ -57,7 +58,8 @@ impl TlsServer {
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
                 let mut alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
                 if alpn.contains(&&b"h2"[..]) {
-                    // First, because the server's order decides, and a caller offers `http/1.1` with it.
+                    // Multiplexed HTTP/1.1 goes first, because the server's ALPN order decides, and a caller also
+                    // offers `http/1.1`.
                     alpn.insert(0, MULTIPLEXED_HTTP1_ALPN);
                 }
                 if let Some(http1) = alpn.iter().position(|one| *one == b"http/1.1").filter(|_| !shared.is_gateway) {
@@ -162,7 +164,7 @@ fn edge_config(
 struct CertificateResolver(Vec<CurrentSecret>);
 
 impl ResolvesServerCert for CertificateResolver {
-    /// Prefers one that the client can verify, then one for its SNI, then ECDSA over RSA, which is slower.
+    /// Prefers a certificate that the client can verify, then one for its SNI, then ECDSA over RSA, which is slower.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),

@@ -38,7 +38,7 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The lists of all logins of a gateway.
 #[derive(Default)]
 pub(super) struct Logouts {
-    /// By cookie secret.
+    /// The list of logouts of each login, by the login's cookie secret.
     lists: Mutex<HashMap<Bytes, Arc<List>>>,
     changed: Notify,
 }

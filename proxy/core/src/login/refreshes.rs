@@ -42,8 +42,9 @@ const STREAM_DELAY_SECONDS: u64 = 30;
 /// The time between two calls for an open stream.
 const STREAM_INTERVAL_SECONDS: u64 = 60;
 
-/// It has the login's secret, because a tenant can forge any session ID in the cookies of its own login.
-/// It has the session's start, so that a copy of a refused cookie does not get the tokens of the user's next login.
+/// Identifies a session in the cache of refreshes. The key has the login's secret, because a tenant can forge any
+/// session ID in the cookies of its own login. It has the session's start, so that a copy of a refused cookie does not
+/// get the tokens of the user's next login.
 type Key = ([u8; 32], SessionId, u64);
 
 fn key_of(login: &Login, session: &Session) -> Key {
@@ -54,7 +55,8 @@ fn key_of(login: &Login, session: &Session) -> Key {
 enum Verdict {
     Valid,
     Unavailable,
-    /// By introspection. It ends only streams, since a provider need not support introspection for refresh tokens.
+    /// Token introspection has reported the token as inactive. This ends only open streams, since a provider need not
+    /// support introspection for refresh tokens.
     Inactive,
     Refused,
 }

@@ -32,7 +32,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Its end at a route, in seconds of Unix time. The route's lifetime may be shorter than the cookie's.
+    /// When the session ends at a route with this login, in seconds of Unix time. The route's lifetime may be shorter
+    /// than the cookie's.
     pub(super) fn ends(&self, login: &Login) -> u64 {
         self.expires.min(self.started.saturating_add(login.session_seconds))
     }

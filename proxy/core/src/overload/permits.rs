@@ -28,7 +28,7 @@ struct State {
 struct Holder {
     account: Account,
     namespace: Namespace,
-    /// `None` once its work was shed.
+    /// The number of permits held. `None` once the holder's work was shed.
     amount: Option<u64>,
 }
 
@@ -89,7 +89,7 @@ impl State {
 }
 
 impl Permit {
-    /// Takes this many more. Returns false if the namespace has no right to them, or if the work was shed.
+    /// Takes `more` permits. Returns false if the namespace has no right to them, or if the work was shed.
     pub(crate) fn grow(&self, more: u64) -> bool {
         let mut state = self.all.state.lock();
         let Holder { namespace, amount: Some(amount), .. } = &state.holders[self.key] else { return false };
@@ -103,7 +103,7 @@ impl Permit {
         fits
     }
 
-    /// Returns this many.
+    /// Gives `less` permits back.
     pub(crate) fn shrink(&self, less: u64) {
         let mut state = self.all.state.lock();
         let amount = state.holders[self.key].amount.map(|amount| amount.saturating_sub(less));

@@ -37,7 +37,7 @@ struct Pressure {
     limit_bytes: usize,
     normal: Usage,
     budget: Usage,
-    /// `None` below the threshold.
+    /// The last cut of the budget. `None` while the memory is below the threshold.
     last_cut: Option<Cut>,
     /// Whether the memory has stayed above the threshold with no more than the minimum of traffic.
     is_persistent: bool,
@@ -46,7 +46,7 @@ struct Pressure {
 #[derive(Clone, Copy)]
 struct Cut {
     time: Instant,
-    /// The lowest measurement since then.
+    /// The lowest measurement of resident memory since the cut.
     resident_bytes: usize,
 }
 

@@ -81,7 +81,8 @@ impl SnapshotBuilder {
         following.take_while(|(name, _)| name.starts_with(INBOUND_PREFIX)).map(|(_, (config, _))| config)
     }
 
-    /// The clusters of the next snapshot, still with the removed ones. Those and the warming ones stay pending.
+    /// Builds the clusters of the next snapshot, without dropping the removed ones yet. Removed and warming clusters
+    /// stay pending.
     pub(super) fn build_clusters(&mut self, may_wait: &mut impl FnMut(Instant) -> bool) -> Active<Cluster> {
         let mut clusters = self.current.clusters.clone();
         let mut pending = mem::take(&mut self.clusters.pending);

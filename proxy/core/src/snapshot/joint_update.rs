@@ -17,8 +17,8 @@ use xds::{ListenerConfig, RouteTable};
 use super::{Snapshot, SnapshotBuilder, accepted::Active};
 
 const VIRTUAL_HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
-/// The snapshots that are built within this time have the tables of a replaced listener. Its connections need only to
-/// be scheduled once.
+/// How long new snapshots keep the route tables of a replaced listener. A short time is enough, because a connection
+/// moves to the new listener as soon as its task runs.
 const RETENTION: Duration = Duration::from_secs(1);
 
 /// The tables of the listeners that the last joint update has replaced.
@@ -53,7 +53,8 @@ impl RetiredTables {
 }
 
 impl SnapshotBuilder {
-    /// Precedes an LDS response. Virtual hosts follow it if the control plane says so, and at the start of each stream.
+    /// Call this before an LDS response is applied. It begins a joint update if virtual hosts will follow: when the
+    /// control plane says so, and at the start of each stream.
     pub(crate) fn begin_listeners(&mut self, precedes_virtual_hosts: bool, now: Instant) {
         self.awaited_types.extend(precedes_virtual_hosts.then_some(VIRTUAL_HOSTS));
         if self.awaited_types.contains(VIRTUAL_HOSTS) {

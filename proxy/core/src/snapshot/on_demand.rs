@@ -31,9 +31,11 @@ use super::{Snapshot, Subscription, accepted::Active};
 
 /// The size of the negative cache: names for which the mesh has no host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
-/// The same for addresses, so that mistyped names do not evict that of an external database.
+/// The size of the negative cache for addresses. It is separate, so that mistyped names do not evict the address of an
+/// external database.
 const UNKNOWN_ADDRESSES_MAX: usize = 96;
-/// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
+/// The most hosts, and the most addresses, that are remembered as used, to be subscribed to once they need on-demand
+/// xDS.
 const USED_HOSTS_MAX: usize = 256;
 
 /// After this silence of the control plane, hosts come from the standby configuration. A server usually takes
@@ -106,7 +108,7 @@ impl Snapshot {
 pub(crate) struct AwaitedHosts {
     hosts: Mutex<HashSet<Arc<str>>>,
     pub(crate) added: Notify,
-    /// Those that are to be loaded from the standby configuration.
+    /// The awaited hosts that are to be loaded from the standby configuration.
     overdue: Mutex<HashSet<Arc<str>>>,
     pub(crate) overdue_added: Notify,
     pub(crate) snapshot_replaced: Notify,
@@ -160,7 +162,7 @@ impl AwaitedHosts {
         self.unanswered_since.lock().get_or_insert_with(Instant::now);
     }
 
-    /// Stops that clock.
+    /// Stops the clock of [`Self::silence`], because the control plane has responded.
     pub(crate) fn got_response(&self) {
         *self.unanswered_since.lock() = None;
     }
@@ -170,7 +172,7 @@ impl AwaitedHosts {
 /// control plane fails, and a pooled connection makes no new call that would load them.
 pub(crate) struct UsedHosts {
     names: Cache<Box<str>, ()>,
-    /// Most addresses are outside the mesh, and must not evict the names.
+    /// Addresses have a cache of their own. Most of them are outside the mesh, and must not evict the names.
     addresses: Cache<Box<str>, ()>,
 }
 

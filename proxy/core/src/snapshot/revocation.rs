@@ -65,7 +65,8 @@ impl Snapshot {
 
     /// The listener's table and that of `authority`, unless one of them is about to be replaced.
     fn active_tables<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<(&'a RouteTable, &'a RouteTable)> {
-        // First, so that the host counts as used, and the next eviction prefers hosts without open connections.
+        // The host's table is looked up first, which marks the host as used. So the next eviction prefers hosts without
+        // open connections.
         let table = self.route_table(routes, authority).map(Arc::as_ref)?;
         let Routes::Rds(name, _) = routes else { return Some((table, table)) };
         let base = self.routes.get(name).map(Arc::as_ref)?;

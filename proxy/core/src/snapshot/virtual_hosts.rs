@@ -33,8 +33,8 @@ pub(super) struct VirtualHosts {
     hosts: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     /// The tables with a part that has changed since they were assembled.
     changed: BTreeSet<String>,
-    /// Only for a table that was assembled with its current settings: what each virtual host that has changed since was
-    /// at that time. `None` is a new virtual host.
+    /// For each assembled table, the previous content of the virtual hosts that have changed since. `None` is a new
+    /// virtual host. A table whose settings have changed has no entry.
     replaced: BTreeMap<String, BTreeMap<String, Option<Vec<u8>>>>,
     /// Why a table, or some of its virtual hosts, are rejected.
     rejected: BTreeMap<String, Vec<String>>,

@@ -95,12 +95,12 @@ mod tests {
         [&content.len().to_be_bytes()[size_of::<usize>() - length_bytes..], content].concat()
     }
 
-    /// It lacks the signature algorithms, so rustls would not parse it.
+    /// A `ClientHello` with this SNI. It lacks the signature algorithms, so rustls would not parse it.
     fn hello(name: &str) -> Vec<u8> {
         hello_with(name, &[], &[])
     }
 
-    /// With more bytes in the list of names, and after that list.
+    /// A `ClientHello` with extra bytes in its list of server names, and after that list.
     fn hello_with(name: &str, in_list: &[u8], after_list: &[u8]) -> Vec<u8> {
         let list = [&[HOST_NAME], &with_length(2, name.as_bytes())[..], in_list].concat();
         let names = [&with_length(2, &list), after_list].concat();

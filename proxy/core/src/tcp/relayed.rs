@@ -120,7 +120,7 @@ impl<S: ByteStream> AsyncWrite for RelayedStream<'_, S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Its error means that the peer has closed, which reading shows as well.
+        // An error of the shutdown is ignored. It means that the peer has closed, which reading shows as well.
         if Pin::new(&mut self.stream).poll_shutdown(cx).is_pending() {
             return self.backlogged();
         }

@@ -70,11 +70,12 @@ pub(crate) async fn client_starts_http(client: &mut BufferedSocket, server: &mut
 /// The client of a TCP connection. Reading fails if its first line turns out to be a request line.
 pub(crate) struct TcpClient {
     socket: BufferedSocket,
-    /// What has been read, while that is undecided.
+    /// The bytes read so far, while it is undecided whether they are a request line.
     start: Option<Vec<u8>>,
     /// Whether its first bytes are held back, because they may be a `ClientHello` for a peer's name.
     holds_start: bool,
-    /// When they pass anyway, unless they are clearly TLS. The client of another protocol may wait for a response.
+    /// When the held bytes are forwarded anyway, unless they are clearly TLS. The client of another protocol may be
+    /// waiting for a response.
     hold_deadline: Option<Pin<Box<Sleep>>>,
 }
 

@@ -143,7 +143,7 @@ impl LoadBalancer {
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
             return picker.pick(&self.lb_endpoints, now, context);
         }
-        // Several workers may do this concurrently. That costs less than making them wait for each other.
+        // Several workers may build the next picker concurrently. That costs less than making them wait for each other.
         let next = Arc::new(Picker::new(&self.settings, &self.lb_endpoints, changes, now, picker.as_deref()));
         self.picker.store(Some(next.clone()));
         next.pick(&self.lb_endpoints, now, context)

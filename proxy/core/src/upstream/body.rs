@@ -11,7 +11,7 @@ use crate::body::{BodyError, RequestBody};
 
 /// What follows the head of a response.
 pub(crate) enum UpstreamBody {
-    /// The connection itself delivers it.
+    /// The body is read from the HTTP/1.1 connection itself.
     H1,
     H2(Incoming, Option<Box<H2Upload>>),
     /// The connection or stream has switched to another protocol.

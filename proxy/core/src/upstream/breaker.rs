@@ -25,7 +25,7 @@ pub(crate) enum BreakerResource {
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreakers {
     active: [AtomicU32; 4],
-    /// Only for a retry budget with an interval.
+    /// The recent requests. They are counted only for a retry budget with an interval.
     recent: Mutex<RecentRequests>,
 }
 
@@ -79,7 +79,7 @@ impl CircuitBreakers {
         };
         let requests = match budget.interval {
             Some(interval) => self.recent.lock().at(Instant::now(), interval).round(),
-            // Those that wait for a connection are among them.
+            // The active requests include those that wait for a connection.
             None => self.active(BreakerResource::Requests).into(),
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a count, saturating")]

@@ -40,7 +40,7 @@ const PLAINTEXT_CONNECTORS_MAX: usize = 32;
 #[debug("Cluster {{ name: {:?}, endpoints: {}, .. }}", config.name, endpoints.len())]
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
-    /// Also terminating ones, which `balancer` lacks.
+    /// All endpoints, including the terminating ones, which `balancer` lacks.
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
     pub(crate) balancer: LoadBalancer,
     /// The terminating endpoints, which only the calls to an instance reach.
@@ -105,8 +105,8 @@ impl Cluster {
         self.balancer.endpoints().chain(self.terminating.values())
     }
 
-    /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each
-    /// restart.
+    /// Whether a call to an instance needs the endpoint to confirm its name. An endpoint without an `InstanceName` is
+    /// exempt, because its name changes with each restart.
     pub(crate) fn checks_name(&self, instance: Option<&Instance>, endpoint: &Endpoint) -> bool {
         instance.is_some() && self.config.instance_names.contains(&endpoint.workload.name)
     }
@@ -378,7 +378,8 @@ impl<'a> EndpointBuilder<'a> {
         let Self { clusters, config, .. } = *self;
         let settings = clusters.connection_settings(config, wire);
         if !settings.address_filter.allows(wire.address) {
-            // The dial enforces the filter. A log line there would repeat for each request.
+            // The address filter is enforced when connecting. The warning is logged here, because there it would repeat
+            // for each request.
             tracing::warn!(cluster = %config.name, address = %wire.address, "a tenant's host resolves to a refused address");
         }
         let is_same = |endpoint: &&Arc<Endpoint>| {

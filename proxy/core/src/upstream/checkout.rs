@@ -83,7 +83,8 @@ impl Endpoint {
             let limit = if may_share { thresholds.connections / 2 } else { thresholds.connections };
             let permit = match breakers.acquire(BreakerResource::Connections, limit) {
                 Some(permit) => Some(permit),
-                // Beyond that, clients share connections after all, and one attempt to open them.
+                // Beyond half of the limit, clients share connections after all, and also share the attempt to open
+                // one.
                 None if may_share => {
                     downstream_id = None;
                     connect_lock = Some(pool.connect_lock(None, key).lock_owned().await);
@@ -275,7 +276,7 @@ impl PooledConnection {
                 None => pool.put_idle(connection, connector),
             }
         }
-        // Also if the connection was not kept: a waiting request can then open a new one.
+        // A waiting request is woken even if the connection was not kept, because it can then open a new one.
         pool.freed.notify_one();
     }
 }

@@ -40,7 +40,8 @@ const MESH_KEEPALIVE: Keepalive =
 /// The connection closes 5 minutes after the server has failed, and outlasts a shorter outage.
 const SERVER_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(18), idle: Some(Duration::from_secs(30)), interval: Some(Duration::from_secs(15)) };
-/// Clients have not configured keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
+/// TCP keepalive for downstream connections. Their clients have not asked for it, so it tolerates an outage of half an
+/// hour. Source: ztunnel's defaults.
 pub(crate) const SLOW_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
 
@@ -48,7 +49,7 @@ pub(crate) const SLOW_KEEPALIVE: Keepalive =
 pub(crate) struct Connected {
     pub(crate) io: Io,
     pub(crate) peer: Option<SpiffeId>,
-    /// Only with mutual TLS.
+    /// When the certificates of the handshake expire. `None` without mutual TLS.
     pub(super) certificates: Option<CertificateExpiry>,
 }
 
@@ -167,7 +168,8 @@ impl Endpoint {
             if bound.is_some() { Some(credentials.watch_crl(&peer)) } else { credentials.watch_revocation(presented) };
         if let Some(metadata) = metadata.filter(|_| peer_metadata::is_negotiated(tls.get_ref().1.alpn_protocol())) {
             tls.get_mut().1.writer().write_all(&peer_metadata::preamble(metadata))?;
-            // An HTTP client sends it with its first bytes. A TCP client may wait for the server's greeting.
+            // On an HTTP connection, the peer metadata goes out with the first request. A TCP client may wait for the
+            // server's greeting, so its metadata is flushed now.
             if is_mesh_tcp {
                 tls.flush().await?;
             }
@@ -248,7 +250,8 @@ impl Connector {
         Ok(tcp)
     }
 
-    /// It also offers the protocols of the first connection, so that it matches the same filter chains.
+    /// Opens the second connection of a reauthentication. It also offers the ALPN protocols of the first connection, so
+    /// that it matches the same filter chains.
     async fn connect_to_reauthenticate(
         self: Arc<Self>,
         address: SocketAddr,

@@ -112,7 +112,8 @@ impl Connector {
 pub(super) struct CertificateExpiry {
     /// When the certificate that the proxy has presented expires.
     own_not_after: SystemTime,
-    /// Half of the time that was left at the handshake has passed then. The last request has the other half.
+    /// When the connection stops taking requests: after half of the validity that was left at the handshake. The last
+    /// request has the other half.
     drain_at: SystemTime,
     peer_root: tls::RootId,
     handshake: SystemTime,

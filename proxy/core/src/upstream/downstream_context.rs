@@ -12,7 +12,7 @@ pub(crate) struct DownstreamContext<'a> {
     /// response.
     pub(crate) pinned: Option<&'a Arc<PinnedConnections>>,
     pub(crate) interim: Option<&'a InterimResponses>,
-    /// Only if the request does not share an HTTP/2 connection with those of other clients.
+    /// Identifies the client's connection, if the request must not share an HTTP/2 connection with other clients.
     pub(crate) downstream_id: Option<DownstreamId>,
     pub(crate) multiplexing: Multiplexing,
 }

@@ -69,11 +69,11 @@ impl HostFailure {
 pub(crate) struct DynamicForwardProxy {
     resolver: Resolver,
     builder: ClusterBuilder,
-    /// Whether clients on loopback may reach it. Never for a captured application.
+    /// Whether clients on loopback may reach this host's loopback addresses. Never true for a captured application.
     pub(crate) allows_loopback: bool,
     /// The ports of 127.0.0.1 that are allowed in any case.
     loopback_ports: Vec<u16>,
-    /// By cluster, authority, and whether the request may reach loopback.
+    /// The resolved hosts, by cluster, authority, and whether the request may reach loopback.
     known: Cache<(Arc<str>, String, bool), CachedHost>,
     /// The hosts that telemetry names.
     named: Mutex<HashSet<String>>,
@@ -131,7 +131,8 @@ impl DynamicForwardProxy {
             .map(|ip| EndpointConfig { second_ip: fallback_ip, ..endpoint(SocketAddr::new(ip, port)) })
             .collect();
         for of_pod in endpoints.iter_mut().filter(|_| config.is_for_any_port()) {
-            // Its connections are reauthenticated, and so outlive a certificate.
+            // The label marks the pod as a proxy of the mesh, so connections to it are reauthenticated, and outlive a
+            // certificate.
             of_pod.transport_labels.insert(TLS_MODE_KEY.to_owned(), "istio".to_owned());
         }
         if endpoints.iter().any(|endpoint| reaches_own_listener(endpoint.address, own)) {
@@ -153,10 +154,11 @@ impl DynamicForwardProxy {
         Ok(cluster)
     }
 
-    /// The cluster itself, unless it covers all other ports of the proxy's own pod. Then one for `port`.
+    /// The cluster for an inbound connection to `port`. The catch-all cluster for a pod's undeclared ports is replaced
+    /// by a cluster for that port. Any other cluster is returned unchanged.
     pub(crate) fn inbound(&self, cluster: Arc<Cluster>, port: u16) -> Arc<Cluster> {
         let config = &cluster.config;
-        // Ordinary requests only pay for the first test.
+        // The check for endpoints comes first, so that requests to ordinary clusters skip the other checks.
         if !(cluster.endpoints.is_empty() && config.is_inbound() && config.is_for_any_port()) {
             return cluster;
         }

@@ -25,7 +25,8 @@ pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     /// See [`EndpointId::instance`].
     instance: Option<u64>,
-    /// Names it in the cookie or header of a session, without showing its address. It is the same in every proxy.
+    /// Names the endpoint in the cookie or header of a session, without showing its address. The key is the same in
+    /// every proxy.
     pub(crate) session_key: u64,
     pub(crate) connector: Arc<Connector>,
     pub(crate) service: Arc<Service>,
@@ -33,11 +34,12 @@ pub(crate) struct Endpoint {
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
     pub(crate) health: OutlierState,
-    /// Closes its connections. Only an endpoint with health checks has it, so that no other connection has to poll it.
+    /// Notified to close the endpoint's connections when it stops answering health checks. It is set only with health
+    /// checks, so that other connections need not poll it.
     pub(super) gone_silent: OnceLock<Arc<Notify>>,
     /// Whether it has chosen HTTP/1.1 when it was offered HTTP/2, as an Envoy does for multiplexed HTTP/1.1.
     pub(super) declines_http2: AtomicBool,
-    /// One for each worker.
+    /// The endpoint's connection pools, one for each worker.
     pub(crate) pools: Arc<[LazyPool]>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,

@@ -56,7 +56,8 @@ struct Checks {
 pub(super) struct HealthChanges {
     count: AtomicU64,
     changed: Notify,
-    /// The check of the latest version. The checker of an endpoint that has left may still run with an earlier one.
+    /// The health check settings of the cluster's latest version. The checker of an endpoint that has left may still
+    /// run with earlier settings.
     pub(super) settings: Mutex<Option<Arc<HealthCheckConfig>>>,
 }
 
@@ -168,7 +169,8 @@ impl Checks {
                     Ok(()) => HealthStatus::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
                     Err(failure) => HealthStatus::Unhealthy(Arc::new(failure)),
                 };
-                // Under the lock, so that a request which sees the status also gets a new picker.
+                // The change is signalled under the status lock, so that a request which sees the new status also gets
+                // a new picker.
                 self.changes.notify();
                 is_healthy = Some(passes);
             }

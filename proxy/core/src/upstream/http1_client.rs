@@ -45,7 +45,7 @@ pub(crate) struct Client {
     last_chunk: Bytes,
     decoder: Decoder,
     keep_alive: bool,
-    /// From then on, the endpoint may be closing the connection.
+    /// The time from which the endpoint may be closing the idle connection, by its `Keep-Alive` header.
     closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
@@ -129,7 +129,8 @@ impl Client {
         if self.reused && poll_fn(|cx| Poll::Ready(!self.socket.poll_idle(cx) || self.socket.is_readable())).await {
             return Err(SendFailure::Unsent);
         }
-        // That check has found nothing to read, and has registered the task's waker.
+        // On a reused connection, the idle check above has found nothing to read, and has already registered the task's
+        // waker.
         let mut is_read_pending = self.reused;
         self.upload = body.take();
         let mut searched = 0;
@@ -170,7 +171,8 @@ impl Client {
                 self.keep_alive = keep_alive && !self.is_half_closed;
                 self.closes_at =
                     keep_alive_timeout(&head.headers).map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
-                // It may come from a sidecar whose workload did not get the request.
+                // A 503 may come from a sidecar whose workload did not get the request, so the body is handed back for
+                // a retry.
                 if head.status == StatusCode::SERVICE_UNAVAILABLE {
                     *body = whole_body();
                 }
@@ -315,8 +317,8 @@ impl Client {
         self.socket.poll_fill(cx).map(drop)
     }
 
-    /// Whether it may carry the requests of other clients. An endpoint that has responded early might take the rest of
-    /// the body for the start of a request, which another client's would complete.
+    /// Whether the connection may carry the requests of other clients. An endpoint that has responded early might parse
+    /// the rest of the body as the start of a request, which another client's request would then complete.
     pub(crate) fn is_shareable(&self) -> bool {
         !self.has_responded_early
     }

@@ -37,7 +37,8 @@ use crate::{body::RequestBody, websocket::ExtendedConnect};
 
 /// A mesh proxy with open streams is pinged at this interval. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
+/// A connection's streams fail if a ping gets no response for this long. With TCP's backoff, they outlast a network
+/// outage of 25 s.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this many cancelled requests, a connection gets no more. Servers mistake many resets for a Rapid Reset attack,
 /// Envoy from 250 on and nghttp2 from 1,000, and would close the connection and fail all its streams.
@@ -81,7 +82,8 @@ impl Client {
         };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_keepalive.is_some();
-        // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
+        // Pings keep streams from waiting for a dead host. By default only the mesh's proxies are pinged, because
+        // applications may reject pings.
         let times = settings.h2_keepalive.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
             let should_ping = || pings_while_idle || streams.load(Relaxed) > 0;

@@ -20,22 +20,24 @@ pub(crate) struct OutlierState {
     failures_5xx: AtomicU32,
     failures_gateway: AtomicU32,
     failures_local: AtomicU32,
-    /// When it was added or last swept. The next two fields count from then on, if there is a failure percentage.
+    /// When the endpoint was added or last swept. The next two fields count from then on, if a failure percentage is
+    /// configured.
     swept_at: AtomicU64,
     interval_requests: AtomicU32,
     interval_failures: AtomicU32,
-    /// Its failures in the last interval, if they have reached the failure percentage.
+    /// The endpoint's failures in the last interval, if they have reached the failure percentage.
     failures_swept: AtomicU32,
     ejections: AtomicU32,
     /// The errors for which it was ejected last.
     ejected_after: AtomicU32,
-    /// 0 if it was never ejected.
+    /// When the endpoint's last ejection ends. 0 if it was never ejected.
     ejected_until: AtomicU64,
-    /// 0 if it was reachable the last time.
+    /// Until when the endpoint is deprioritized as unreachable. 0 if the last attempt has reached it.
     unreachable_until: AtomicU64,
 }
 
-/// A closed port may open soon, because its process restarts.
+/// How long an endpoint is deprioritized after it has refused a connection. The time is short, because its process may
+/// be restarting.
 pub(crate) const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// A host that does not respond stays in the mesh for this time at least, until its registration expires.
 pub(crate) const TIMEOUT_BACKOFF: Duration = Duration::from_secs(10);
@@ -65,7 +67,7 @@ impl RequestResult {
         let by_status = if matches!(head.status.as_u16(), 502..=504) { Self::GatewayError } else { Self::ServerError };
         match (errors, head.headers.get(message::known::GRPC_STATUS)) {
             (Some(errors), _) if errors.contains(&head.status) => by_status,
-            // A client can provoke it by `x-meshstore-hops`.
+            // Status 508 is no error of the endpoint, because a client can provoke it by `x-meshstore-hops`.
             (None, _) if head.status == StatusCode::LOOP_DETECTED => Self::Success,
             (None, _) if head.status.is_server_error() => by_status,
             // DEADLINE_EXCEEDED, UNAVAILABLE

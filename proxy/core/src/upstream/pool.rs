@@ -70,8 +70,9 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<Http1Connection>>,
     h2: Vec<Arc<Http2Connection>>,
-    /// Downstream connections with exclusive streams need an upstream connection each, and connect in parallel. So do
-    /// calls that name the instance, which may fail for that.
+    /// The locks by which requests share an attempt to connect. Downstream connections with exclusive streams need an
+    /// upstream connection each, so each has its own lock. Calls that name the instance have a separate lock too,
+    /// because a wrong name fails only their handshake.
     connect_locks: HashMap<(Option<DownstreamId>, bool), Weak<ConnectLock>>,
 }
 
@@ -208,7 +209,8 @@ impl Pool {
             unused += usize::from(is_unused);
             is_wanted && !(is_unused && unused > connector.settings.idle_max.max(1))
         });
-        // Nothing else wakes them when a connection starts draining, or when another pool frees a permit.
+        // Nothing else wakes the waiting requests when a connection starts draining, or when another pool frees a
+        // permit.
         self.freed.notify_waiters();
     }
 
@@ -306,8 +308,8 @@ impl Pool {
         }
     }
 
-    /// Closes a connection without requests. Returns whether its permit is free immediately. That of HTTP/2 is when its
-    /// task has exited.
+    /// Closes a connection without requests. Returns whether its permit is free immediately. The permit of an HTTP/2
+    /// connection is free only after its task has exited.
     pub(super) fn evict_idle(&self) -> bool {
         let mut state = self.state.lock();
         if state.idle.pop().is_some() {

@@ -16,7 +16,8 @@ pub(crate) struct ClientAddresses {
     pub(super) source: SocketAddr,
     pub(super) destination: SocketAddr,
     pub(super) is_in_mesh: bool,
-    /// It has called the endpoint by its name, which that has to [confirm](crate::instance_check).
+    /// Whether the client has called the endpoint by its instance name, which the endpoint has to
+    /// [confirm](crate::instance_check).
     pub(crate) names_instance: bool,
 }
 

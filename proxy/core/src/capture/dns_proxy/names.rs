@@ -96,7 +96,8 @@ impl MeshNames {
         instance().or_else(|| self.host(snapshot, name, false)).or_else(wildcard_match)
     }
 
-    /// `or_own`: the application's own Services count even if its `Sidecar` does not import them.
+    /// Resolves a full or short name to a mesh host. With `or_own`, the application's own Services count even if its
+    /// `Sidecar` does not import them.
     fn host(&self, snapshot: &Snapshot, name: &str, or_own: bool) -> Option<MeshName> {
         let Self { namespace, domain, .. } = self;
         let is_own = |host: &str| or_own && snapshot.services().own_hosts().any(|own| own == host);
@@ -191,7 +192,8 @@ fn endpoints(ports: &[HostPort]) -> impl Iterator<Item = &EndpointConfig> {
     ports.iter().flat_map(|port| port.cluster.instances())
 }
 
-/// Also the stopped instances, which each port lists: nginx does not start if one of its upstreams does not resolve.
+/// The names of a Service's instances, including the stopped ones: nginx does not start if one of its upstreams does
+/// not resolve.
 fn resolvable_instances(ports: &[HostPort]) -> impl Iterator<Item = Cow<'_, str>> {
     let stored = ports.first().into_iter().flat_map(|port| &port.cluster.config.instance_names);
     stored.map(Cow::from).chain(endpoints(ports).map(EndpointConfig::instance_name))

@@ -19,7 +19,8 @@ use crate::{
     snapshot::{ServiceIndex, Snapshot},
 };
 
-/// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
+/// The TTL of the mesh's records, which is short because instances come and go. Source: the default of the `kubernetes`
+/// plugin of `CoreDNS`.
 const TTL_SECONDS: u32 = 5;
 
 /// What the mesh knows about a query.
@@ -67,7 +68,8 @@ fn address_records(state: &ApplicationState, snapshot: &Snapshot, name: &MeshNam
         let addresses: BTreeSet<_> = targets.iter().map(|target| state.address_of(snapshot, target)).collect();
         addresses.into_iter().map(|address| RData::A(address.into())).collect()
     };
-    // Most clients use the first. Source: the `loadbalance` plugin of `CoreDNS`.
+    // Shuffling spreads the load, because most clients use the first record. Source: the `loadbalance` plugin of
+    // `CoreDNS`.
     records.shuffle(&mut rand::rng());
     records
 }

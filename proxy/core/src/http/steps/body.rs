@@ -40,8 +40,8 @@ pub(in crate::http) fn apply_policies(exchange: &mut Exchange) -> Flow<'_> {
         upload.buffering = Buffering::Due;
         bytes_max = Some(bytes_max.unwrap_or(u64::MAX).min(shared.disk_budget.body_bytes_max()));
     }
-    // A port without a declared protocol may serve real gRPC streams. They may stay idle, unless a policy bounds their
-    // bodies.
+    // A port without a declared protocol may serve real gRPC streams. Such streams may stay idle, unless a policy
+    // bounds their bodies.
     if bytes_max.is_some() || cluster.config.http.protocol == Protocol::Http1 {
         upload.limit_idle_time(shared.limits.body_timeout);
     }

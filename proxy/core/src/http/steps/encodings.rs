@@ -44,7 +44,8 @@ pub(super) fn from_grpc_web(body: &mut RequestBody, encoding: WebEncoding) {
 pub(super) fn to_grpc_web(response: &mut Response, encoding: WebEncoding) {
     let status = response.head.status;
     let headers = &mut response.head.headers;
-    // Some endpoints speak gRPC-Web themselves. Its binary form has the same messages.
+    // Some endpoints speak gRPC-Web themselves. Binary gRPC-Web frames its messages as gRPC does, so it is handled
+    // alike.
     let is_web = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) == Some(WebEncoding::Binary);
     let has_messages = status == StatusCode::OK && (is_web || is_grpc(headers));
     headers.insert(CONTENT_TYPE, encoding.media_type());

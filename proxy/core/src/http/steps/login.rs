@@ -121,7 +121,8 @@ async fn serve_own_path(
     } else if matches!(head.headers.get_str(SEC_FETCH_DEST), None | Some("document" | "empty")) {
         browser.log_out(&logins).await.map_err(failed)?
     } else {
-        // Otherwise an image in a user's post would log all its readers out.
+        // A request for a subresource must not log out. Otherwise an image in a user's post would log all its readers
+        // out.
         let reply = LocalReply::new(Outcome::BadRequest, StatusCode::FORBIDDEN, "Follow a link to log out.");
         return Err(with_cookies(reply, browser));
     };
@@ -134,7 +135,8 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     let session = browser.valid_session(&login).await.map_err(|error| failure(&error, Some(&login)))?;
     remove_own_cookies(&mut head.headers);
     if session.is_none() && presents_jwt(connection, head, &login) {
-        // The route's filter denies the request unless the listener's filter has verified that JWT.
+        // The request presents a bearer JWT in place of a session. The route's filter denies it unless the listener's
+        // filter has verified that JWT.
         head.extensions.insert(BearerLogin { restrict_claims: oidc::without_user_info, verified: None });
         return Ok(());
     }
@@ -179,7 +181,8 @@ fn browser<'a>(connection: &'a HttpConnection, head: &RequestHead) -> Browser<'a
     Browser { shared: &connection.shared.logins, cookies, routed_origin: origin(authority) }
 }
 
-/// An endpoint could replay them on another route, and many servers reject headers of their size.
+/// Removes the login's cookies from a request. An endpoint could replay them on another route, and many servers reject
+/// headers of their size.
 fn remove_own_cookies(headers: &mut Headers) {
     take_cookies(headers, Cookies::is_own);
 }
@@ -215,7 +218,8 @@ fn with_cookies(mut reply: LocalReply, browser: Browser<'_>) -> Failure {
 /// `login` is `None` if it is not known which of a host's logins has failed.
 fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
     let details = format!("login_failed{{{}}}", error.to_string().replace(' ', "_"));
-    // Only the access log says what the gateway has found in its network.
+    // The client does not learn why the provider is unavailable, which would reveal the gateway's network. Only the
+    // access log has the reason.
     let body = match error {
         LoginError::Unavailable(_) => "The identity provider is unavailable.".to_owned(),
         error => format!("Cannot log in: {error}."),

@@ -49,7 +49,8 @@ pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
         if mirror.appends_shadow_suffix {
             append_shadow_suffix(&mut head.headers);
         }
-        // It may pass one more gateway. Otherwise mirrors in a routing loop would multiply at each hop.
+        // A mirrored request may pass only one more gateway. Otherwise mirrors in a routing loop would multiply at each
+        // hop.
         if let Some(hops) = *hops {
             head.headers.insert_number(HOPS, hops.max(HOPS_MAX - 1));
         }

@@ -128,8 +128,8 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
     Routed { route, cluster_index, cluster, new_session: hash.zip(cookie.flatten()).map(Box::new), session }
 }
 
-/// A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top`
-/// names that.
+/// The service for which a request counts in telemetry if its cluster does not exist. For a missing subset, that is the
+/// subset's service. For a missing host, it is the service that the client has called.
 fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destination>) -> PeerLabelsId {
     let find = |host, port| snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string());
     let routed = match ClusterName::parse(cluster) {
@@ -145,7 +145,8 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, routed: Some(Routed { route, .. }), .. } = exchange else {
         let Exchange { connection, head, .. } = exchange;
         let authority = head.headers.get_str(HOST).unwrap_or_default();
-        // A client that has reused the connection of another host then opens a new one (RFC 9110, section 15.5.20).
+        // Status 421 makes a client that has reused the connection of another host open a new one (RFC 9110, section
+        // 15.5.20).
         if connection.listener.is_misdirected(authority, &connection.config.routes) {
             return Flow::Respond(Ok(direct_reply(
                 Outcome::Redirected,

@@ -177,8 +177,8 @@ pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) ->
     if edits.is_empty() { Ok(()) } else { edit_request(exchange, script, edits).await }
 }
 
-/// A script that responds or fails may have rejected a guess, so the request counts in its rate limits. A body that
-/// does not arrive tells the client nothing, and costs no token.
+/// Makes the request count in its rate limits. A script that responds or fails may have rejected guessed credentials,
+/// so that request costs its tokens. A body that does not arrive tells the client nothing, and costs no token.
 fn spend_reserved_tokens(exchange: &mut Exchange) {
     if let Some(tokens) = exchange.scripts.as_mut().and_then(|scripts| scripts.tokens.as_mut()) {
         tokens.receipts.clear();

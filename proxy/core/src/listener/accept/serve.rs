@@ -45,18 +45,19 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) downstream: Arc<Downstream>,
     pub(super) identity: Option<SpiffeId>,
     pub(super) handshake: UnixTime,
-    /// The last one that has allowed the connection.
+    /// The latest version of the listener that has allowed the connection.
     pub(super) generation: Arc<ListenerGeneration>,
     /// The chain by which the connection is served.
     pub(super) chain: Arc<FilterChain>,
     pub(super) admission: Admission,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
-    /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
+    /// Drains an HTTP connection. It is cancelled together with `drain`. If it is cancelled alone, no drain timeout
+    /// applies.
     pub(super) http_drain: CancellationToken,
-    /// Passes new configuration to its requests, if it carries HTTP.
+    /// Passes new configuration to the connection's requests, if the connection carries HTTP.
     pub(super) versions: Option<ConnectionVersions>,
-    /// The cluster that it is connected to, if it is outbound and carries TCP.
+    /// The upstream cluster, if this is an outbound TCP connection.
     pub(super) tcp_cluster: Option<Arc<str>>,
     /// The name that a captured client has requested, if it carries TCP.
     pub(super) requested: Option<RequestedName<String>>,
@@ -160,7 +161,8 @@ impl ActiveConnection<'_> {
         let versions = ConnectionVersions::new(self.http_connection(config, None));
         self.versions = Some(versions.clone());
         if self.inspected.application_protocols.is_empty() {
-            // A later version of the listener may match by it.
+            // The detected protocol is recorded, because a later version of the listener may match its filter chains on
+            // it.
             self.inspected = as_http(&self.inspected);
         }
         Ok(self.watch(Box::pin(http::handshake(versions, socket))).await??)
@@ -207,7 +209,7 @@ impl ActiveConnection<'_> {
         let downstream = self.downstream.clone();
         if self.generation.config.direction == Direction::Outbound {
             self.tcp_cluster = attempt.connected_cluster();
-            // The routes may have changed while it connected.
+            // The routes may have changed while the proxy connected to the endpoint.
             self.check_route().await?;
         }
         let served = tcp::serve(&listener.shared, account, listener.worker, config, &downstream, client, attempt);
@@ -318,7 +320,7 @@ impl ActiveConnection<'_> {
     /// again.
     async fn run_network_filters(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
-        // It remains a gateway: a gateway deregisters before it drains.
+        // The flag is never cleared, because a gateway deregisters before it has drained its connections.
         if self.generation.config.is_gateway(&self.downstream.info) {
             Arc::make_mut(&mut self.downstream).is_gateway = true;
         }

@@ -71,7 +71,7 @@ impl HostSet {
         self.position.store(earlier.position.load(Relaxed), Relaxed);
     }
 
-    /// `None` if no host is accepted.
+    /// Chooses an endpoint that `accepts` allows. `None` if there is none.
     pub(super) fn pick<'a>(
         &self,
         lb_endpoints: &'a [LbEndpoint],

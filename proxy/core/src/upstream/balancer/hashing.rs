@@ -61,8 +61,8 @@ struct Permutation {
     slot: usize,
     skip: usize,
     normalized_weight: f64,
-    /// It claims a slot when `round * normalized_weight` reaches this, which then grows by the largest normalized
-    /// weight.
+    /// The host claims a slot when `round * normalized_weight` reaches this target. The target then grows by the
+    /// largest normalized weight.
     target_weight: f64,
 }
 

@@ -14,13 +14,13 @@ use super::{
 };
 use crate::upstream::Endpoint;
 
-/// During a slow start, weights grow in this many steps, but not more often than this.
+/// During a slow start, an endpoint's weight grows in this many steps. A step lasts at least `SLOW_START_STEP_MIN`.
 const SLOW_START_STEPS: u32 = 50;
 const SLOW_START_STEP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Picker {
-    /// The number of health changes when it was built.
+    /// The number of health changes when the picker was built.
     changes: u64,
     /// When an ejection expires, or a weight grows.
     expires_at: Option<Instant>,
@@ -31,7 +31,7 @@ pub(super) struct Picker {
 
 #[derive(Debug)]
 struct Priority {
-    /// One, or one for each locality.
+    /// The usable endpoints: one group for each locality with locality weighting, and otherwise a single group.
     groups: Vec<HostSet>,
     locality_weights: Weights,
 }
@@ -40,7 +40,7 @@ struct Priority {
 struct Candidate<'a> {
     index: usize,
     lb_endpoint: &'a LbEndpoint,
-    /// For how long it has been healthy.
+    /// For how long the endpoint has been healthy. `None` if it is unhealthy.
     age: Option<Duration>,
 }
 
@@ -123,7 +123,7 @@ fn next_change(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], now:
 }
 
 impl Priority {
-    /// `None` without a usable endpoint.
+    /// Groups the endpoints of one priority. `None` if none of them is usable.
     fn new(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
         let mut localities = Vec::new();
         let mut locality_weights = Vec::new();

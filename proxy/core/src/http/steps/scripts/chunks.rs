@@ -27,7 +27,8 @@ pub(super) struct ChunkReader {
     hops: u8,
     /// The run's VM counts for the request as long as the body streams.
     reserved: ScriptReservation,
-    /// Those of the request. Nothing reads them for a response, whose head is on its way to the client.
+    /// The verdicts of the request's scripts. Nothing reads them for a response, whose head is on its way to the
+    /// client.
     verdicts: Arc<Mutex<ScriptVerdicts>>,
     moves_before: usize,
 }

@@ -36,7 +36,8 @@ impl Stream for ScriptStream {
 
     fn property(&self, method: &str) -> Value {
         let downstream = &self.connection.downstream;
-        // Such a sidecar uses HTTP/2 only to carry the HTTP/1.1 requests of its workload.
+        // A multiplexing sidecar uses HTTP/2 only to carry its workload's HTTP/1.1 requests, so the script sees
+        // HTTP/1.1.
         let version = if downstream.multiplexes_http1 { Version::HTTP_11 } else { self.version };
         let session = downstream.tls_session.as_ref();
         ScriptProperties { connection: &downstream.info, session, version, client: self.client }.get(method)
