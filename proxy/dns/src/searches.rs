@@ -10,17 +10,19 @@ use hickory_resolver::proto::{op::ResponseCode, rr::RecordType};
 use quick_cache::sync::Cache;
 use types::{ClusterDomain, Namespace};
 
-/// After NODATA, a resolver continues immediately.
+/// How long a search stays ended after NODATA. The time is short, because a resolver tries its next search domain
+/// immediately.
 const AFTER_NO_DATA: Duration = Duration::from_secs(2);
-/// After a failure, it may first retry, or wait for its timeouts.
+/// How long a search stays ended after a failure. The resolver may first retry, or wait for its timeouts.
 const AFTER_FAILURE: Duration = Duration::from_secs(30);
 const NAMES_MAX: usize = 4_096;
 
-/// The searches that have met such a name.
+/// The resolver searches that have reached a mesh name without an address, and must not continue in other search
+/// domains.
 pub struct EndedSearches {
     /// The search domains that come before those of the host.
     mesh_domains: [String; 2],
-    /// By the name that the application may have given its resolver.
+    /// How each search has ended, by the name that the application may have given its resolver.
     ends: Cache<(String, RecordType), SearchEnd>,
 }
 
@@ -32,7 +34,7 @@ struct SearchEnd {
 }
 
 impl EndedSearches {
-    /// For an application of this namespace.
+    /// An empty table, for an application of this namespace.
     pub fn new(namespace: &Namespace, cluster_domain: &ClusterDomain) -> Self {
         let mesh_domains = [format!("{namespace}.svc.{cluster_domain}"), cluster_domain.to_string()];
         Self { mesh_domains, ends: Cache::new(NAMES_MAX) }
@@ -58,8 +60,8 @@ impl EndedSearches {
         }
     }
 
-    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts
-    /// while its own query may be for a Service.
+    /// The response code for a query that continues an ended search: its name, followed by a search domain. A search
+    /// that has ended with a failure stays ended only while the failed query may still name a Service.
     pub fn code_for(
         &self,
         query: &str,

@@ -100,7 +100,7 @@ impl Resolver {
         let (config, options) = match server {
             Some(server) => (only(server), ResolverOpts::default()),
             None => read_system_conf().unwrap_or_else(|error| {
-                // The C library does the same.
+                // The C library also falls back to 127.0.0.1.
                 tracing::warn!(%error, "cannot read resolv.conf, using the DNS server at 127.0.0.1");
                 (only(SocketAddr::from((Ipv4Addr::LOCALHOST, 53))), ResolverOpts::default())
             }),
@@ -173,7 +173,7 @@ impl Resolver {
 impl StubResolver {
     fn new(config: ResolverConfig, mut options: ResolverOpts) -> Result<Self, NetError> {
         options.cache_size = 0;
-        // Without a search list, the domain of the hostname is one.
+        // Without a search list, the domain of the hostname is the only search domain.
         let search = if config.search().is_empty() {
             config.domain().into_iter().cloned().collect()
         } else {

@@ -33,7 +33,7 @@ impl AllocationTable {
 }
 
 impl AddressAllocator {
-    /// For at most this many hosts.
+    /// An allocator that remembers at most this many hosts.
     pub fn new(hosts_max: usize) -> Self {
         Self { hosts_max: hosts_max.clamp(1, virtual_ip::COUNT as usize / 2), table: Mutex::default() }
     }

@@ -8,7 +8,7 @@ use xds::DnsRefresh;
 /// The refresh interval of one name.
 pub(super) struct RefreshInterval {
     refresh: DnsRefresh,
-    /// After failures. `None`: the refresh rate.
+    /// The backoff after failed lookups. With `None`, they are repeated at the refresh rate.
     backoff: Option<Backoff>,
 }
 

@@ -72,9 +72,9 @@ struct LookupResults {
 
 #[derive(Default)]
 struct ResolvedName {
-    /// By host name; `None` until the first lookup completes.
+    /// The addresses of each host name. `None` until its first lookup completes.
     addresses: BTreeMap<Arc<str>, Option<Vec<IpAddr>>>,
-    /// `None` until the first lookup of each name has completed.
+    /// The cluster's endpoints. `None` until the first lookup of each name has completed.
     endpoints: Option<Arc<Vec<EndpointConfig>>>,
     /// The number of endpoints beyond the limit.
     ignored: usize,
