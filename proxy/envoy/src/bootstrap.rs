@@ -57,7 +57,7 @@ impl Bootstrap<'_> {
         let validation_context = json!({
             "trusted_ca": roots,
             "crl": file(CRL_FILE),
-            // Otherwise Envoy also needs a CRL for each root.
+            // Without this setting, Envoy also needs a CRL for each root.
             "only_verify_leaf_cert_crl": true,
             "watched_directory": watched,
         });

@@ -40,7 +40,7 @@ pub(super) fn start(config: &Config, dir: &Path, tasks: &TaskGroup) -> io::Resul
     // The directory's own path may be too long for a socket address.
     let dir = File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd());
-    // If an earlier one cannot be removed, binding reports that.
+    // If the socket file of an earlier run cannot be removed, the bind reports that.
     let _removed = fs::remove_file(&path);
     let listener = UnixListener::bind(path)?;
     let users = LocalUsers::named(config).with_root_and_own_user();
