@@ -20,9 +20,9 @@ pub enum HelperProcess {
 }
 
 impl HelperProcess {
-    /// Runs it. The process must have only one thread, or the kernel does not let it change its namespaces.
+    /// Runs the helper. The process must have only one thread, or the kernel does not let it change its namespaces.
     pub fn run(self) -> anyhow::Result<()> {
-        // Otherwise `top` shows it as `exe`.
+        // Without a name, `top` would show the helper process as `exe`.
         let _cosmetic = rustix::thread::set_name(c"meshstore");
         match self {
             Self::NamespaceHolder(args) => namespace_holder::run(&args),

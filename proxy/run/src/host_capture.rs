@@ -67,7 +67,8 @@ impl RedirectRules {
         mut upstream: InboundUpstream,
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
-        // First, so that a sidecar that cannot start does not let its service fail open.
+        // The fail-closed rules are installed first, so that a sidecar that cannot start does not leave its service
+        // open.
         FailClosedRules::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
         upstream.mark = Some(MARK);
         upstream.explicit_ports =
@@ -99,7 +100,7 @@ impl RedirectRules {
     /// Redirects the connections for as long as the returned pipe is open. Blocks for some milliseconds.
     fn install(&self) -> io::Result<ChildStdin> {
         let (responses, output) = io::pipe()?;
-        // In a process group of its own, Ctrl-C does not reach it.
+        // `nft` gets a process group of its own, so that Ctrl-C does not reach it.
         let mut nft = Command::new("nft")
             .arg("--interactive")
             .env("PATH", SYSTEM_PATH)
@@ -242,7 +243,8 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
                 format!("meta skuid {uid} meta l4proto {{ udp, icmp, icmpv6 }} meta mark set {MARK};"),
             ]
         });
-    // Of several tables, the caller's has to come first: see the priorities.
+    // With several sidecars on a host, the caller's table has to see a local connection first. So the chain `outbound`
+    // has a lower priority number than `inbound_local`.
     let except_loopback = "ip daddr 127.0.0.0/8 return; ip6 daddr ::1 return;";
     format!(
         "chain inbound_prerouting {{ type nat hook prerouting priority -100; {inbound_rules} }}; \

@@ -50,7 +50,8 @@ pub struct HotRestarter {
     /// The file descriptors of the proxy, by name.
     pub hot_restart: HotRestart,
     parent: Option<UnixDatagram>,
-    /// Found at the start: once the file is replaced, the kernel no longer reports its path.
+    /// The path of the binary. It is found at the start, because the kernel no longer reports it once the file is
+    /// replaced.
     binary: PathBuf,
     arguments: Vec<OsString>,
     requests: ReloadListener,
@@ -124,7 +125,7 @@ impl HotRestarter {
         }
     }
 
-    /// `None` for a signal.
+    /// Waits for the next request for a hot restart. `None` if that request is a signal, which gets no response.
     async fn next_request(&mut self) -> Option<ReloadRequest> {
         tokio::select! {
             request = self.requests.accept() => Some(request),
@@ -184,7 +185,7 @@ where
 
     let started = timeout(READY_TIMEOUT, start_child(files)).await;
     let child = started.map_err(|_| anyhow!("it is not ready after {READY_TIMEOUT:?}: see the proxy's log"))??;
-    // Again, for the names that the application has resolved meanwhile.
+    // The DNS names are saved again, because the application may have resolved more while the new process started.
     save_names()?;
     hot_restart.mark_replaced(child_socket);
     if evicted > 0 {

@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-/// Whether the process has started with them.
+/// Whether the process has started with transparent huge pages enabled.
 static WERE_ENABLED: OnceLock<bool> = OnceLock::new();
 
-/// Disables them. Call it first in `main`: the allocator spreads small objects over a wide range of addresses, and
-/// each huge page that it has touched stays resident. A proxy would use four times the memory.
+/// Disables transparent huge pages. Call it first in `main`: the allocator spreads small objects over a wide range of
+/// addresses, and each huge page that it has touched stays resident. A proxy would use four times the memory.
 pub fn disable() {
     let is_enabled = transparent_huge_pages_are_disabled() == Ok(false);
     WERE_ENABLED.get_or_init(|| is_enabled && disable_transparent_huge_pages(true).is_ok());
@@ -27,6 +27,6 @@ pub(crate) fn were_enabled() -> bool {
 
 /// Lets the host's setting apply.
 pub(crate) fn enable() {
-    // The same call has succeeded in disabling them.
+    // The result is ignored, because the same system call has already succeeded in disabling huge pages.
     let _enabled = disable_transparent_huge_pages(false);
 }

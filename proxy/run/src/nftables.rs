@@ -53,7 +53,7 @@ pub(crate) fn nft(arguments: &[&str], input: &str) -> anyhow::Result<String> {
         }
         spawned => spawned.context("cannot run nft")?,
     };
-    // If it fails, its own error has the reason.
+    // A failed write is ignored, because the error output of `nft` has the reason.
     let _written = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output()?;
     if !output.status.success() {

@@ -23,7 +23,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 /// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of
 /// them.
 const FALLBACK_PORTS: RangeInclusive<u16> = 15_100..=15_399;
-/// Source: the default of `net.ipv4.ip_unprivileged_port_start`.
+/// The lowest port that any user may bind. Source: the default of `net.ipv4.ip_unprivileged_port_start`.
 const UNPRIVILEGED_PORT_START: u16 = 1_024;
 /// Attempts to find an ephemeral port that no other proxy has just found.
 const EPHEMERAL_ATTEMPTS: usize = 16;
@@ -41,7 +41,8 @@ pub fn reserve_port(hot_restart: &HotRestart, bind: IpAddr, candidates: impl Ite
     let take = |port| {
         let number = TcpListener::bind((bind, port))?.local_addr()?.port();
         let name = format!("meshstore-run-port-{number}");
-        // A user who could bind the port gains nothing by taking its name.
+        // Another user's reservation is ignored only for a privileged port. That user could block an unprivileged port
+        // anyway, by binding it.
         let reserve = if number < UNPRIVILEGED_PORT_START { reserve_privileged_name } else { reserve_name };
         reserve(hot_restart, &name).map(|()| number)
     };

@@ -41,7 +41,8 @@ use crate::{
 
 /// Where the proxy sees [`Sandbox::shared_dir`].
 pub const SHARED_DIR: &str = "/run/meshstore";
-/// As for the container of a Burstable pod with a small request.
+/// The proxy's `oom_score_adj`. The kubelet gives such a value to the container of a Burstable pod with a small
+/// request.
 const OOM_SCORE_ADJUSTMENT: &str = "990";
 /// Any directory of the agent's image will do, because only the sandbox sees what is mounted there.
 const NEW_ROOT: &str = "/tmp";

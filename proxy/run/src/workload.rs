@@ -79,15 +79,15 @@ pub struct ApplicationSpec<'a> {
     pub name: InstanceId,
     /// The program and its arguments.
     pub command: &'a [OsString],
-    /// They are added to its environment.
+    /// Variables that are added to the application's environment.
     pub variables: &'a [(&'a str, String)],
-    /// Its user. `None` for that of this process.
+    /// The application's user. `None` for the user of this process.
     pub user: Option<&'a ApplicationUser>,
     /// How long the proxy may take to get its certificate and its configuration. `None` for no limit.
     pub start_timeout: Option<Duration>,
     /// Whether a daemon that it forks counts as the application, although it has no port.
     pub waits_for_daemon: bool,
-    /// What it gets when its callers have been drained.
+    /// The signal that stops the application, once its callers have been drained.
     pub stop_signal: StopSignal,
 }
 
@@ -181,7 +181,8 @@ pub async fn run(
         tokio::select! {
             _exited = &mut proxy => {}
             () = signals.terminated(spec.stop_signal) => {
-                // It may be the signal that has terminated the application: a terminal sends it to both.
+                // The proxy still gets time to deregister. This may be the same signal that has terminated the
+                // application, because a terminal sends it to both processes.
                 let _exited = timeout(ABORT_DELAY, &mut proxy).await;
                 proxy.abort();
             }

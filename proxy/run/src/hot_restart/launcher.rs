@@ -35,7 +35,7 @@ pub(crate) fn run(args: &Args) -> io::Result<()> {
         Err(error) => return send(io::stdin(), &error.to_string(), &[]),
     };
     send(io::stdin(), &child.id().to_string(), &[])?;
-    // The process may have sent a better reason, after which the socket is closed.
+    // A failed send is ignored: the new process may have sent a better reason, after which the socket is closed.
     let _closed = send(io::stdin(), &format!("it has exited ({}): see the proxy's log", child.wait()?), &[]);
     Ok(())
 }
@@ -81,7 +81,7 @@ impl NewProcess {
 impl Drop for NewProcess {
     fn drop(&mut self) {
         if !self.is_released {
-            // An error means that it has just exited.
+            // An error means that the process has just exited.
             let _exited = kill_process(self.pid, Signal::KILL);
         }
     }

@@ -20,7 +20,8 @@ use crate::abstract_socket;
 const NAME_PREFIX: &str = "meshstore-reload-";
 const REQUEST: [u8; 7] = *b"reload\n";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request may have to wait for an earlier one.
+/// How long `proxy reload` waits for its response. The time covers two hot restarts, because a request may have to wait
+/// for an earlier one.
 const RESPONSE_TIMEOUT: Duration = READY_TIMEOUT.saturating_mul(2).saturating_add(REQUEST_TIMEOUT);
 const RESPONSE_BYTES_MAX: u64 = 32 << 10;
 
@@ -58,7 +59,7 @@ impl ReloadListener {
     pub(super) async fn accept(&self) -> ReloadRequest {
         loop {
             let (mut stream, _) = net::accept_with_backoff(|| self.0.accept()).await;
-            // Before the request is read, so that another user cannot make the proxy wait.
+            // The client's user is checked before the request is read, so that another user cannot make the proxy wait.
             if !stream.peer_cred().is_ok_and(|client| may_reload(client.uid(), geteuid().as_raw())) {
                 ReloadRequest(stream).respond(&Err(anyhow!("only root and the proxy's own user may reload it"))).await;
                 continue;
@@ -81,7 +82,8 @@ impl ReloadRequest {
             Ok(reloaded) => Response::Reloaded(reloaded.clone()),
             Err(error) => Response::Failed(format!("{error:#}")),
         };
-        // It fits into the socket's buffer. The client may have timed out.
+        // The write cannot block, because the response fits into the socket's buffer. It fails if the client has timed
+        // out.
         let _gone = self.0.write_all(serde_json::json!(response).to_string().as_bytes()).await;
     }
 }
@@ -101,7 +103,7 @@ pub struct RunningProxy {
 }
 
 impl RunningProxy {
-    /// All of them, ordered by PID.
+    /// All running proxies, ordered by PID.
     ///
     /// # Errors
     /// `/proc` cannot be read.
@@ -116,7 +118,7 @@ impl RunningProxy {
         Ok(all)
     }
 
-    /// `None` if it has just exited, or is outside this PID namespace.
+    /// The proxy that listens at `address`. `None` if it has just exited, or is outside this PID namespace.
     async fn at(address: String) -> Option<Self> {
         let owner = UnixStream::connect(&address).await.ok()?.peer_cred().ok()?;
         Some(Self { pid: owner.pid().filter(|pid| *pid > 0)?.cast_unsigned(), uid: owner.uid(), address })

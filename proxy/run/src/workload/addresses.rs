@@ -24,21 +24,21 @@ use tokio::net::UdpSocket;
 /// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
 const FALLBACK_INTERFACE: &str = "eth0";
-/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it
-/// for its own.
+/// The source address that the application sees for a caller without an IPv4 address, such as a probe. It belongs to no
+/// interface, so the application does not take it for its own.
 pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 /// The addresses of the application and of such a caller in IPv6.
 pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
 pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
-/// Of each family. All have to fit into one message to the namespace holder.
+/// The most addresses of each family. All have to fit into one message to the namespace holder.
 const ADDRESSES_MAX: usize = 128;
-/// The kernel lists default routes first, and a router may have a million others.
+/// How much of the route table is read. The kernel lists default routes first, and a router may have a million others.
 const ROUTE_BYTES_MAX: u64 = 4_096;
 
 /// The addresses of the host at one time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HostAddresses {
-    /// Other than loopback. There is at least one. The first is the application's own.
+    /// The IPv4 addresses other than loopback. There is at least one. The first is the application's own.
     pub(super) ipv4: Vec<InterfaceAddress>,
     /// The addresses of global scope. With one, the host reaches at least its own networks, also without a default
     /// route.
@@ -52,10 +52,10 @@ pub(super) struct HostAddresses {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Interface {
     pub(super) index: u32,
-    /// `None` for loopback and tunnels.
+    /// The MAC address. `None` for loopback and tunnels.
     pub(super) mac: Option<[u8; 6]>,
     pub(super) is_up: bool,
-    /// An idle `docker0` has none.
+    /// Whether the link has a carrier. An idle `docker0` has none.
     pub(super) has_carrier: bool,
 }
 
@@ -77,7 +77,7 @@ impl InterfaceAddress {
         Ipv4Addr::from_bits(self.ip.to_bits() & !self.host_mask())
     }
 
-    /// A subnet of one or two addresses has none.
+    /// The broadcast address of the subnet. A subnet of one or two addresses has none.
     pub(super) fn broadcast(&self) -> Option<Ipv4Addr> {
         (self.prefix_length < 31).then(|| Ipv4Addr::from_bits(self.ip.to_bits() | self.host_mask()))
     }
@@ -91,12 +91,12 @@ impl InterfaceAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DefaultRoute {
     pub(super) interface: String,
-    /// `None` on a point-to-point link.
+    /// The next hop. `None` on a point-to-point link.
     pub(super) gateway: Option<Ipv4Addr>,
 }
 
 impl DefaultRoute {
-    /// The first one in `/proc/net/route`, which has the lowest metric.
+    /// Parses the first default route in `/proc/net/route`, which has the lowest metric.
     fn parse(table: &str) -> Option<Self> {
         table.lines().find_map(|line| {
             let fields: Vec<_> = line.split_whitespace().collect();
@@ -132,7 +132,7 @@ impl HostAddresses {
             let prefix_length = as_ipv4(entry.netmask).and_then(|mask| mask.to_bits().count_ones().try_into().ok());
             ipv4.push(InterfaceAddress { ip, prefix_length: prefix_length.unwrap_or(32), interface: name.to_owned() });
         }
-        // Stable, so that the primary address of a subnet stays before its virtual IPs.
+        // The sort is stable, so that the primary address of a subnet stays before its virtual IPs.
         ipv4.sort_by_key(|address| {
             (preferred.iter().position(|one| *one == address.ip).unwrap_or(usize::MAX), address.is_on_loopback())
         });
@@ -157,8 +157,8 @@ impl HostAddresses {
         Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), interfaces, default_route })
     }
 
-    /// The current addresses. The application keeps its own with its interface, and keeps or lacks IPv6: the proxy's
-    /// sockets depend on both.
+    /// Reads the host's current addresses. The application's own address and interface never change, nor whether it has
+    /// IPv6, because the proxy's sockets depend on both.
     pub(super) fn read_again(&self) -> io::Result<Self> {
         let known: Vec<_> = self.ipv4_addresses().into_iter().map(IpAddr::V4).collect();
         let mut current = Self::read(&known)?;
@@ -207,7 +207,7 @@ pub(super) fn hosts_file(hosts: &str, hostname: &str, service: &str, own: Ipv4Ad
 pub(super) struct AddressEvents(UdpSocket);
 
 impl AddressEvents {
-    /// Subscribes. Read the addresses afterwards, so that no change is missed.
+    /// Subscribes to the kernel's notifications. Read the addresses afterwards, so that no change is missed.
     pub(super) fn subscribe() -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let events = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;

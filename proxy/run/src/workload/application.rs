@@ -22,7 +22,7 @@ use tokio::process::{Child, Command};
 use super::{ApplicationSpec, ApplicationUser, NetworkNamespace, namespaces};
 use crate::{huge_pages, open_files, subprocess};
 
-/// For an application or a command that inherits `LISTEN_FDS`.
+/// The warning for an application or a command that inherits sockets from systemd by `LISTEN_FDS`.
 pub const SOCKET_ACTIVATION_WARNING: &str = "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies. \
      Callers in the mesh reach only a port that the application binds itself";
 
@@ -58,11 +58,11 @@ pub struct Args {
 /// What the application of an instance shares with the commands of `meshstore exec`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ApplicationContext {
-    /// `None` for that of `meshstore run`.
+    /// The application's user. `None` for the user of `meshstore run`.
     pub(super) user: Option<String>,
-    /// `None` without a network namespace.
+    /// The process that holds the application's namespaces. `None` without a network namespace.
     pub(super) holder: Option<HolderProcess>,
-    /// They are added to the environment.
+    /// Variables that are added to the application's environment.
     variables: Vec<(String, String)>,
 }
 
@@ -117,8 +117,8 @@ pub(super) fn start(
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
     let mut helper = context.helper(spec.user);
-    // Otherwise a signal to this process's group would reach the application twice, and before it has deregistered.
-    // Under a terminal it stays in the group, for job control.
+    // The application gets a process group of its own. Otherwise a signal to this process's group would reach it twice,
+    // and before it has deregistered. Under a terminal it stays in the group, for job control.
     if context.holder.is_some() && File::open("/dev/tty").is_err() {
         helper.process_group(0);
     }
@@ -157,11 +157,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Error {
 }
 
 fn prepare(args: &Args) -> anyhow::Result<()> {
-    // In the host's namespaces, where a directory service is reachable.
+    // The user is looked up before leaving the host's namespaces, where a directory service is reachable.
     let user = args.user.as_deref().map(ApplicationUser::find).transpose()?;
     if let Some(holder) = args.holder {
         namespaces::enter(holder, args.user_namespace).context("cannot enter its namespaces")?;
-        // With this capability, root would find the masked paths below /proc/PID/root.
+        // With `CAP_SYS_PTRACE`, an application that runs as root could read the masked paths below /proc/PID/root.
         let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
     }
     if let Some(directory) = &args.directory {

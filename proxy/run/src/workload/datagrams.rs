@@ -136,7 +136,7 @@ type QueuedDatagram = (u16, Vec<u8>, (OwnedSemaphorePermit, OwnedSemaphorePermit
 struct FlowQueue {
     sender: mpsc::UnboundedSender<QueuedDatagram>,
     last_sent: Instant,
-    /// One permit for each byte.
+    /// The flow's budget for queued datagrams, with one permit for each byte.
     budget: Arc<Semaphore>,
 }
 
@@ -207,7 +207,7 @@ impl Flow {
                     readable?;
                     // An idle flow holds no buffer.
                     let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-                    // An error is also in the socket's error queue.
+                    // A receive error is ignored here, because it is also in the socket's error queue.
                     let source = socket.try_recv_buf_from(&mut response).ok();
                     if let Some(port) = source.and_then(|(_, source)| server_port(&mappings, source)) {
                         self.packets.udp((self.server, port).into(), self.client, &response);
@@ -230,7 +230,7 @@ impl Flow {
     }
 
     async fn send(&self, socket: &UdpSocket, to: PortMapping, datagram: &[u8]) {
-        // The first error may be that of an earlier datagram.
+        // A failed send is repeated once, because its error may belong to an earlier datagram.
         if socket.send_to(datagram, to.target).await.is_err()
             && let Err(error) = socket.send_to(datagram, to.target).await
         {

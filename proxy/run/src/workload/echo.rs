@@ -17,9 +17,9 @@ use tokio::{net::UdpSocket, time::timeout};
 
 use super::packets::{DATAGRAM_BYTES_MAX, PacketWriter, addresses};
 
-/// Source: RFC 862.
+/// The UDP port that stands for ICMP echo in the egress policy. Source: RFC 862.
 const ECHO_PORT: u16 = 7;
-/// Source: the default of iputils' `ping -W`.
+/// How long the relay waits for an echo reply. Source: the default of iputils' `ping -W`.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An echo request of the application.
@@ -49,7 +49,7 @@ impl EchoRequest {
         Some(Self { client, server, header, payload: payload.to_vec() })
     }
 
-    /// Sends it from the host, and passes the reply to the application.
+    /// Sends the echo request from the host, and passes the reply to the application.
     pub(super) async fn relay(self, packets: Arc<PacketWriter>, egress: Egress) {
         let target = egress.datagram_target((self.client, 0).into(), (self.server, ECHO_PORT).into(), None).await;
         let Some(target) = target else { return };

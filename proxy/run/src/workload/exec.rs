@@ -29,9 +29,9 @@ const RESPONSE_BYTES_MAX: u64 = 32 << 10;
 /// The names of an instance of `meshstore run`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct InstanceId {
-    /// Its namespace in the mesh.
+    /// The instance's namespace in the mesh.
     pub namespace: String,
-    /// Its service.
+    /// The name of the instance's service.
     pub service: String,
     /// The name of its workload.
     pub name: String,
@@ -50,11 +50,11 @@ pub struct RunningInstance {
 /// The instances of this host.
 #[derive(Debug, Default)]
 pub struct RunningInstances {
-    /// Those of this user, ordered by name.
+    /// The instances of this user, ordered by name.
     pub own: Vec<RunningInstance>,
-    /// The UIDs of the users who run others.
+    /// The UIDs of other users who run instances.
     pub other_users: BTreeSet<u32>,
-    /// Whether one of this user does not respond, for example because it is suspended.
+    /// Whether an instance of this user does not respond, for example because it is suspended.
     pub is_incomplete: bool,
 }
 
@@ -66,7 +66,8 @@ pub(super) fn serve(name: InstanceId, context: ApplicationContext, tasks: &TaskG
         loop {
             let (mut stream, _) = net::accept_with_backoff(|| listener.accept()).await;
             if stream.peer_cred().is_ok_and(|client| client.uid() == geteuid().as_raw()) {
-                // It fits into the socket's buffer. The client may have exited.
+                // The write cannot block, because the description fits into the socket's buffer. It fails if the client
+                // has exited.
                 let _exited = stream.write_all(&description).await;
             }
         }
@@ -75,7 +76,7 @@ pub(super) fn serve(name: InstanceId, context: ApplicationContext, tasks: &TaskG
 }
 
 impl RunningInstances {
-    /// Lists them. One that exits meanwhile is skipped.
+    /// Lists the running instances. One that exits meanwhile is skipped.
     ///
     /// # Errors
     /// `/proc` cannot be read.

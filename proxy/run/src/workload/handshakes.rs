@@ -26,7 +26,7 @@ use super::{
 const PENDING_MAX: usize = 4_096;
 /// Echo requests that wait for their reply. More are dropped.
 const ECHOES_MAX: usize = 512;
-/// A SYN may carry data (TCP Fast Open).
+/// The longest NFLOG message. It is large because a SYN may carry data (TCP Fast Open).
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// Constants of `linux/netlink.h` and `linux/netfilter/nfnetlink_log.h`.
@@ -146,7 +146,7 @@ impl Syn {
     fn finish(self, decision: ConnectDecision, packets: &PacketWriter) {
         let Self { client, server, header, payload } = self;
         match decision {
-            // It is built again, because a packet on loopback has no checksum.
+            // The SYN is rebuilt before it is injected, because a packet on loopback has no checksum.
             ConnectDecision::Accept => packets.tcp(client.ip(), server.ip(), header, &payload),
             ConnectDecision::Refuse => {
                 let reset = TcpHeader {

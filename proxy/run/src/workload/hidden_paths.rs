@@ -45,7 +45,7 @@ pub struct SecretLocations<'a> {
 /// Why the secrets cannot be hidden.
 #[derive(Debug, thiserror::Error)]
 pub enum HiddenPathError {
-    /// One of [`SecretLocations::requested`].
+    /// This path of [`SecretLocations::requested`] does not exist.
     #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
     /// The working directory is in this hidden one.

@@ -15,7 +15,8 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 
 /// Refused connections that wait for their check. More are not explained.
 const QUEUE_MAX: usize = 32;
-/// An application may poll a closed port, and the host may have thousands of listeners.
+/// The least time between two checks of a refused port. An application may poll a closed port, and each check lists the
+/// host's listeners, which may be thousands.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Takes the SYNs that the kernel has refused on the application's loopback, and has only copied to the proxy.
@@ -25,8 +26,8 @@ pub(super) struct LoopbackRefusals {
 }
 
 impl LoopbackRefusals {
-    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the application's
-    /// own sidecar listens.
+    /// Also returns the task that logs a warning, once for each refused port. The task skips `own_ports`, on which the
+    /// application's own sidecar listens.
     pub(super) fn new(
         allowed_ports: Vec<u16>,
         own_ports: HashSet<u16>,
@@ -35,7 +36,8 @@ impl LoopbackRefusals {
         (Self { allowed_ports, refused_ports }, explain(queue, own_ports))
     }
 
-    /// Returns whether a SYN to `server` is one of them.
+    /// Returns whether the kernel has refused a SYN to `server` on loopback, and if so queues its port for an
+    /// explanation.
     pub(super) fn take(&self, server: SocketAddr) -> bool {
         let is_refused = server.ip() == Ipv4Addr::LOCALHOST && !self.allowed_ports.contains(&server.port());
         if is_refused {

@@ -28,9 +28,9 @@ use super::addresses::{CALLER_V6, DefaultRoute, HostAddresses, Interface, Interf
 const LOOPBACK: u32 = 1;
 const MULTICAST: (Ipv4Addr, u8) = (Ipv4Addr::new(224, 0, 0, 0), 4);
 const SYSCTLS: [(&str, &str); 2] = [
-    // Otherwise removing an address also removes the later ones of its subnet.
+    // Without this, removing a subnet's primary address also removes the later addresses of that subnet.
     ("ipv4/conf/all/promote_secondaries", "1"),
-    // Otherwise a link-local address is unusable for the first seconds.
+    // Duplicate address detection would make a link-local address unusable for the first seconds.
     ("ipv6/conf/default/accept_dad", "0"),
 ];
 
@@ -46,7 +46,7 @@ pub(super) async fn configure(addresses: &HostAddresses) -> anyhow::Result<bool>
     .await
 }
 
-/// Changes its addresses from `old` to `new`.
+/// Changes the addresses of the current network namespace from `old` to `new`.
 pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::Result<()> {
     with_netlink(async |netlink| {
         // Outside the main table, the kernel keeps a route whose source address is removed.
@@ -55,7 +55,7 @@ pub(super) async fn update(old: &HostAddresses, new: &HostAddresses) -> anyhow::
             let _absent = netlink.route().del(route).execute().await;
         }
         for address in old.ipv4.iter().filter(|one| !new.ipv4.contains(one)) {
-            // The proxy may still connect there. Without a local route, it would get not even a reset.
+            // The proxy may still connect to the removed address. Without a local route, it would not even get a reset.
             let route = local_route(LOOPBACK, new.own()).destination_prefix(address.ip, 32).priority(1);
             netlink.route().replace(route.build()).execute().await?;
             netlink.address().del(ipv4_address(address)).execute().await?;
@@ -111,7 +111,7 @@ async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtn
 /// carries no packets.
 async fn set_interface(netlink: &Handle, name: &str, interface: Interface) -> Result<(), rtnetlink::Error> {
     if if_nametoindex(name).is_err() {
-        // Its addresses are then on loopback.
+        // If the veth cannot be created, the interface's addresses go on loopback.
         let _unsupported = add_veth(netlink, name, interface.index).await;
     }
     let device = device_of(name);
@@ -158,7 +158,7 @@ async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
         Some(gateway) => route.gateway(*gateway).onlink(),
         None => route.scope(RouteScope::Link),
     };
-    // No packet depends on it.
+    // A failure is ignored, because this route is only for display, and no packet depends on it.
     let _cosmetic = netlink.route().replace(route.build()).execute().await;
 }
 
@@ -178,10 +178,10 @@ fn address_routes(addresses: &HostAddresses) -> Vec<RouteMessage> {
     (1..).zip(addresses.ipv4.iter().filter(is_up)).flat_map(of_address).collect()
 }
 
-/// Captured traffic needs none of them, so one that the kernel rejects is no reason to run an application without a
-/// network namespace.
+/// Adds the routes that mirror the host's, and ignores those that the kernel rejects. Captured traffic needs none of
+/// them, so a failure is no reason to run an application without a network namespace.
 async fn add_routes(netlink: &Handle, addresses: &HostAddresses) {
-    // First, since the kernel rejects a gateway that has a local route.
+    // The default route comes first, because the kernel rejects a gateway that already has a local route.
     show_default_route(netlink, addresses).await;
     for route in address_routes(addresses) {
         let _optional = netlink.route().replace(route).execute().await;
@@ -225,7 +225,8 @@ fn ipv4_address(address: &InterfaceAddress) -> AddressMessage {
     let device = device_of(&address.interface);
     let message = AddressMessageBuilder::<Ipv4Addr>::new().ifindex(device);
     if device == LOOPBACK {
-        // There the whole subnet is local, which is right only if it is so on the host.
+        // An address on loopback makes its whole subnet local. So it keeps its prefix length only if it is on the
+        // host's loopback, too.
         let prefix_length = if address.is_on_loopback() { address.prefix_length } else { 32 };
         return message.address(address.ip, prefix_length).build();
     }
@@ -245,11 +246,13 @@ async fn add_ipv6(netlink: &Handle, addresses: &[Ipv6Addr]) -> Result<(), rtnetl
         netlink.route().add(route.kind(RouteType::Local).table_id(RT_TABLE_LOCAL.into()).build()).execute()
     };
     if addresses.is_empty() {
-        // Only the proxy needs the address then. If an interface had it, applications such as NATS would advertise it.
+        // Without IPv6 on the host, only the proxy needs these addresses, so they are only local routes. If an
+        // interface had them, applications such as NATS would advertise them.
         add_local_route(OWN_V6, 128).await?;
         return add_local_route(CALLER_V6, 128).await;
     }
-    // On loopback, an application can bind them, but does not advertise them: its sidecar may listen only on IPv4.
+    // The IPv6 addresses go on loopback, where an application can bind them but does not advertise them: its sidecar
+    // may listen only on IPv4.
     for &address in addresses.iter().chain([&OWN_V6]) {
         netlink.address().add(ipv6_address(address)).execute().await?;
     }

@@ -28,11 +28,11 @@ pub struct IsolationRequest {
 /// Whether an application gets its own namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// It does not start without them.
+    /// The application does not start without its own namespaces.
     Required,
-    /// It gets proxy variables if this system allows none.
+    /// The application gets proxy variables if this system allows no namespaces.
     Preferred,
-    /// It gets proxy variables.
+    /// The application gets proxy variables, and no namespaces.
     Disabled,
 }
 
@@ -42,7 +42,8 @@ impl IsolationRequest {
         let Self { mode, needs_namespaces, has_ports, is_single_host } = self;
         match mode {
             CaptureMode::ProxyVariables => (!needs_namespaces).then_some(Isolation::Disabled),
-            // A server would bypass its policies. Only a first try on one host gets that without asking for it.
+            // Without namespaces, callers could bypass a server's policies. So a server falls back to proxy variables
+            // only in a trial mesh on one host.
             CaptureMode::Auto if !needs_namespaces && (!has_ports || is_single_host) => Some(Isolation::Preferred),
             CaptureMode::Auto | CaptureMode::Namespace => Some(Isolation::Required),
         }

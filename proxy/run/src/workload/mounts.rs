@@ -55,8 +55,8 @@ pub(super) struct FileMounts {
 }
 
 impl FileMounts {
-    /// Mounts them in the current mount namespace. `namespace` and `domain` give the DNS search domains, and `service`
-    /// and `address` are the application's own.
+    /// Mounts the application's files in the current mount namespace. `namespace` and `domain` give the DNS search
+    /// domains, and `service` and `address` are the application's own.
     pub(super) fn create(
         service: &str,
         namespace: &str,
@@ -94,7 +94,7 @@ impl FileMounts {
         };
         let is_foreign = |file: fs::Metadata| file.is_file() && file.uid() != geteuid().as_raw();
         for path in OWNER_CHECKED.iter().flat_map(files_in).filter(|path| fs::metadata(path).is_ok_and(is_foreign)) {
-            // The user may not be allowed to read it.
+            // A file that the user may not read gets no copy.
             let copy = read_text(&path).and_then(|content| replace(&path, &content, PRIVATE));
             copies.extend(copy.ok().map(|copy| (path, copy)));
         }
@@ -103,7 +103,8 @@ impl FileMounts {
         }
     }
 
-    /// Mounts them again, and follows in-place edits, until the process exits. What fails is retried.
+    /// Restores the mounts that the host has detached, and follows in-place edits, until the process exits. What fails
+    /// is retried.
     pub(super) fn maintain(mut self) {
         let search = format!("search {}.svc.{} ", self.namespace, self.domain);
         loop {
@@ -125,7 +126,7 @@ impl FileMounts {
             if self.copies.is_some() {
                 self.copy_owner_checked_files();
             }
-            // A masked file is a device.
+            // A masked file appears as the device `/dev/null`, so a regular file here has lost its mask.
             for path in self.hidden.iter().filter(|path| path.is_file()) {
                 let _retried = hide(path);
             }
@@ -148,7 +149,7 @@ impl MountedFile {
         self.host.read_to_end(&mut bytes)?;
         let content = derive(&String::from_utf8_lossy(&bytes));
         if content != self.content {
-            // In this order, no reader finds it empty.
+            // The file is written before it is truncated, so that no reader finds it empty.
             self.own.write_all_at(content.as_bytes(), 0)?;
             self.own.set_len(content.len() as u64)?;
             self.content = content;

@@ -87,7 +87,7 @@ const INHERITED_SYSCTLS: [&str; 15] = [
     "unix/max_dgram_qlen",
 ];
 
-/// Their values in this process's network namespace, each as `PATH=VALUE`.
+/// The values of the inherited sysctls in this process's network namespace, each as `PATH=VALUE`.
 pub(super) fn inherited_sysctls() -> impl Iterator<Item = String> {
     INHERITED_SYSCTLS.into_iter().filter_map(|name| {
         let path = format!("/proc/sys/net/{name}");

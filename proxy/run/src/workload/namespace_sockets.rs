@@ -43,7 +43,7 @@ const REQUESTS_MAX: usize = 64;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NamespaceLayout {
     pub(super) holder_pid: u32,
-    /// At least one.
+    /// The IPv4 addresses of the namespace. There is at least one.
     pub(super) addresses: Vec<Ipv4Addr>,
     pub(super) has_ipv6: bool,
     pub(super) host_loopback_ports: Vec<u16>,
@@ -186,7 +186,7 @@ async fn forward_sockets(holder: OwnedFd, mut requests: mpsc::Receiver<SocketReq
 async fn request_sockets(holder: &OwnedFd, request: &str) -> io::Result<Vec<OwnedFd>> {
     let (response, reply_to) = pair()?;
     send(holder, request, &[reply_to.as_fd()])?;
-    // So the response is EOF if the holder exits.
+    // This process closes its copy of the holder's end, so that it reads EOF if the holder exits.
     drop(reply_to);
     Ok(receive(&into_async(response)?).await?.1)
 }

@@ -48,7 +48,7 @@ const OTHER_RESTRICTION: &str = "allow user namespaces, or run as root; a contai
 /// # Errors
 /// Why the system does not allow it, and what would help.
 pub(super) fn create(with_user_namespace: bool) -> anyhow::Result<()> {
-    // First, since a user namespace has limits of its own.
+    // The sysctls are read before the attempt, because a new user namespace has limits of its own.
     let is_set = |name, value| fs::read_to_string(format!("/proc/sys/{name}")).is_ok_and(|text| text.trim() == value);
     let restriction = RESTRICTIONS.into_iter().find(|(name, value, _)| is_set(*name, *value));
     let remedy = restriction.map_or(OTHER_RESTRICTION, |(_, _, remedy)| remedy);
@@ -72,7 +72,7 @@ fn create_user_namespace() -> io::Result<()> {
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))?;
-    // For `nft`.
+    // `nft` needs `CAP_NET_ADMIN` to install the rules.
     raise_ambient(CapabilitySet::NET_ADMIN)
 }
 
@@ -88,8 +88,8 @@ pub(super) fn enter(holder: u32, with_user_namespace: bool) -> io::Result<()> {
     let kinds = with_user_namespace.then_some("user").into_iter().chain(["net", "mnt"]);
     let namespaces =
         kinds.map(|kind| File::open(format!("/proc/{holder}/ns/{kind}"))).collect::<io::Result<Vec<_>>>()?;
-    // Entering a user namespace clears those that systemd's `AmbientCapabilities=` has given, such as the one for port
-    // 80.
+    // Entering a user namespace clears the ambient capabilities from systemd's `AmbientCapabilities=`, such as the one
+    // for port 80. So they are read here, and raised again afterwards.
     let is_ambient = |capability: &CapabilitySet| capability_is_in_ambient_set(*capability).unwrap_or(false);
     let ambient = KEPT_CAPABILITIES.iter().filter(is_ambient).collect();
     namespaces.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;

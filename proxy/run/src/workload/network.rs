@@ -126,12 +126,12 @@ impl NetworkNamespace {
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
         command.arg("--api-directory").arg(api_mount_point.path());
         command.args(host_loopback_ports.iter().map(|port| format!("--host-loopback-port={port}")));
-        // In a process group of its own, Ctrl-C does not reach it.
+        // The namespace holder gets a process group of its own, so that Ctrl-C does not reach it.
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut holder = command.spawn().context("cannot start the namespace holder")?;
         drop(command);
         if let Some(errors) = holder.stderr.take() {
-            // Only a failure or a panic of the namespace holder writes there.
+            // The namespace holder writes to stderr only when it fails or panics.
             let mut errors = io::PipeReader::from(errors.into_owned_fd()?);
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
@@ -198,7 +198,7 @@ impl NetworkNamespace {
         // The namespace holder reads EOF on its standard input.
         let _closed = shutdown(&self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_TIMEOUT, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
-            // Another process has killed it.
+            // The holder was killed or hangs, so this process terminates the namespace's processes itself.
             let netns_id = self.netns_id.clone();
             let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&netns_id)).await;
         }

@@ -13,9 +13,10 @@ use super::{NamespaceSockets, NetworkNamespace, namespace_sockets::spawn};
 
 /// The file name of the socket, in the same directory as that of the Workload API.
 const SOCKET: &str = "notify.sock";
-/// The others concern the main process, or readiness, which is that of the workload in the mesh.
+/// The `sd_notify` fields that are relayed. The others concern the main process or readiness, and a unit is ready when
+/// its workload is ready in the mesh.
 const RELAYED: [&str; 4] = ["WATCHDOG=", "WATCHDOG_USEC=", "STATUS=", "EXTEND_TIMEOUT_USEC="];
-/// Source: systemd's `NOTIFY_BUFFER_MAX`.
+/// The longest `sd_notify` message. Source: systemd's `NOTIFY_BUFFER_MAX`.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
 /// Starts the task that relays the messages. Returns the path of its socket, for the application.

@@ -22,7 +22,7 @@ pub(super) struct PacketWriter {
 }
 
 impl PacketWriter {
-    /// `header` has the ports.
+    /// Injects a TCP segment, whose ports are in `header`.
     pub(super) fn tcp(&self, source: IpAddr, destination: IpAddr, header: TcpHeader, payload: &[u8]) {
         let mut packet = Vec::new();
         if ip(source, destination).is_some_and(|ip| ip.tcp_header(header).write(&mut packet, payload).is_ok()) {

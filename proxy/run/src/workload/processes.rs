@@ -46,7 +46,7 @@ pub(super) fn terminate_all(netns: &Path) {
                 return;
             }
             for process in left.into_iter().filter(|process| !signalled.contains(process)).collect::<Vec<_>>() {
-                // An error means that it has just exited.
+                // An error means that the process has just exited.
                 let _exited = kill_process(process, signal);
                 signalled.push(process);
             }
@@ -72,15 +72,15 @@ fn processes_in(netns: &Path) -> Vec<Pid> {
 pub(super) enum DaemonPolicy {
     Ignore,
     Await,
-    /// Unless the function holds after [`SETTLE_DELAY`]: the application has served in the foreground, and its ports
-    /// are closed. Its daemons are then helpers, such as Erlang's `epmd`.
+    /// Daemons count, unless the function returns true after [`SETTLE_DELAY`]: the application has served in the
+    /// foreground, and its ports are closed. Its daemons are then only helpers, such as Erlang's `epmd`.
     AwaitUnless(Box<dyn Fn() -> bool + Send + Sync>),
 }
 
 /// The processes of the application.
 pub(super) struct ApplicationProcess {
     child: Child,
-    /// `None` without a network namespace.
+    /// The orphans that the application has left. `None` without a network namespace.
     orphans: Option<Orphans>,
     daemons: DaemonPolicy,
     pub(super) stop_signal: StopSignal,
@@ -166,7 +166,7 @@ impl ApplicationProcess {
     /// Forwards a signal to the application. A signal from the terminal has reached all its processes but the daemons.
     pub(super) fn signal(&mut self, signal: Signal) {
         for process in self.processes().into_iter().filter(|process| !is_from_terminal(signal) || is_daemon(*process)) {
-            // An error means that it has just exited.
+            // An error means that the process has just exited.
             let _exited = kill_process(process, signal);
         }
     }

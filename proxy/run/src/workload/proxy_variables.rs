@@ -16,7 +16,7 @@ pub fn proxy_variables(
     if first(&["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]).is_none() {
         proxies.extend(["https_proxy", "HTTPS_PROXY"]);
     } else if let Some(exceptions) = first(&["no_proxy", "NO_PROXY"]) {
-        // They also apply to `http_proxy`, so none may cover the names of the mesh.
+        // The exceptions in `no_proxy` also apply to `http_proxy`, so none may cover the names of the mesh.
         let covers_mesh = |exception: &str| {
             let host = exception
                 .split_once(':')

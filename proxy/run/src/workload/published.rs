@@ -36,13 +36,13 @@ const CLIENTS_MAX: usize = 16 << 10;
 /// How long the mapping of a UDP flow lasts without a datagram. Source: RFC 4787, section 4.3.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// One port.
+/// One UDP port that is published on the host.
 #[derive(Debug)]
 pub(super) struct PublishedPort {
     socket: UdpSocket,
     /// The application's own address, with the port. It stands in for the host's loopback.
     application: SocketAddr,
-    /// By the address that the application sees.
+    /// The recent clients, by the address that the application sees.
     clients: Cache<SocketAddr, Client>,
 }
 
@@ -59,7 +59,7 @@ impl PublishedPort {
     /// Opens `port` on all IPv4 addresses of the host, or else on `app_address`, the application's own.
     pub(super) fn open(hot_restart: &HotRestart, app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
         let bind = || match std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)) {
-            // As by systemd-resolved, on 127.0.0.53.
+            // Another process has the port on a specific address, as systemd-resolved does on 127.0.0.53.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let socket = std::net::UdpSocket::bind((app_address, port))?;
                 tracing::warn!("UDP port {port} is in use on another address, so it is open only on {app_address}");

@@ -23,11 +23,11 @@ const STUB_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 
 /// What the nftables rules depend on.
 pub(super) struct Table<'a> {
-    /// At least one.
+    /// The IPv4 addresses of the namespace. There is at least one.
     pub(super) addresses: &'a [Ipv4Addr],
-    /// The broadcast addresses of their subnets.
+    /// The broadcast addresses of the namespace's subnets.
     pub(super) broadcasts: &'a [Ipv4Addr],
-    /// Empty without IPv6 connectivity.
+    /// The IPv6 addresses of the namespace. Empty without IPv6 connectivity.
     pub(super) ipv6_addresses: &'a [Ipv6Addr],
     /// The DNS servers of the application's resolv.conf, at least one.
     pub(super) name_servers: &'a [Ipv4Addr],

@@ -25,7 +25,7 @@ use crate::hot_restart::HotRestarter;
 const STOP_PIPE: &str = "program stop";
 const EXITED_PIPE: &str = "program exited";
 const EVENT_SOCKET: &str = "program events";
-/// The events.
+/// The events that the proxy's current process sends to `meshstore run`.
 const REGISTERED: &str = "registered";
 const SHOULD_EXIT: &str = "should exit";
 
@@ -52,7 +52,7 @@ impl Sidecar {
         let own = async {
             let served = Box::pin(self.serve()).await;
             if !hot_restart.replaced.is_cancelled() {
-                // There is no later process to wait for.
+                // No hot restart has replaced this proxy, so there is no later process to wait for.
                 hot_restart.close(|name| name == EVENT_SOCKET);
                 return served;
             }
@@ -85,7 +85,7 @@ impl Sidecar {
             proxy::outbound_sockets::set_owner(uid);
         }
         let tasks = config.supervisor.group(CancellationToken::new());
-        // It is dropped after the tasks are stopped, one of which serves its requests.
+        // `capture` is declared first, so that it is dropped only after the task that serves its requests is stopped.
         let capture = sockets.as_ref().map(|sockets| sockets.capture(&tasks)).transpose()?;
         let _stopped = tasks.stop_token().drop_guard_ref();
         config.capture.clone_from(&capture);

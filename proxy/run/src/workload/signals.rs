@@ -126,7 +126,7 @@ impl Signals {
     }
 }
 
-/// The stop signals and SIGHUP that reach the namespace holder. It outlives them all.
+/// The stop signals and SIGHUP that reach the namespace holder. None of them makes the holder exit.
 ///
 /// With its default `KillMode`, systemd signals each process of a unit. So if the holder gets a signal from systemd,
 /// the application has it, too. The sender matters: `pkill meshstore` also reaches the holder, but not the application.
