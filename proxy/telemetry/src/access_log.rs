@@ -52,9 +52,9 @@ struct AccessLine<'a> {
     authorization_audit: Option<&'a str>,
     bytes_received: u64,
     bytes_sent: u64,
-    /// Milliseconds.
+    /// The duration of the request or connection, in milliseconds.
     duration: u128,
-    /// Milliseconds.
+    /// The time until the endpoint has responded, in milliseconds.
     upstream_service_time: Option<u128>,
     x_forwarded_for: String,
     user_agent: &'a str,

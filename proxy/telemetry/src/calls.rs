@@ -36,7 +36,7 @@ pub struct Call<'a> {
     pub destination: Option<&'a str>,
     /// The xDS cluster that it was routed to.
     pub cluster: &'a str,
-    /// `None` for TCP.
+    /// The request's head. `None` for a TCP connection.
     pub request: Option<&'a RequestHead>,
     /// The keys of a known API client.
     pub api_keys: Option<&'a PresentedKeys>,
@@ -73,7 +73,7 @@ struct CallDescriptions {
 pub struct CallTable {
     hasher: RandomState,
     slots: Box<[Slot]>,
-    /// Keys change only under this lock.
+    /// What the call in each slot is. The key of a slot changes only under this lock.
     descriptions: Mutex<CallDescriptions>,
     dropped: AtomicU64,
 }
@@ -162,8 +162,8 @@ impl CallTable {
             }
             let is_kept = description.idle_reports < IDLE_REPORTS_MAX;
             if !is_kept {
-                // A worker that has just found the key counts one call for the slot's next one. A lock on each request
-                // costs more.
+                // A worker that has just found this key may count its call for the slot's next owner. That error is
+                // accepted, because avoiding it would take a lock on each request.
                 slot.key.store(0, Relaxed);
                 edge_sizes.entry(description.edge).and_modify(|size| *size -= 1);
             }

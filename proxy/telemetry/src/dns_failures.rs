@@ -34,7 +34,7 @@ pub struct DnsFailure {
     telemetry: Arc<Telemetry>,
     cluster: Arc<str>,
     name: Arc<str>,
-    /// Its entry, while the name does not resolve.
+    /// The key of the name's entry among the failures, while it does not resolve.
     key: Option<usize>,
 }
 

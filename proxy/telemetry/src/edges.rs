@@ -84,7 +84,8 @@ pub(crate) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let service_account = spiffe_id.as_ref().and_then(|id| id.service_account());
     let app = if workload.app.is_empty() { workload.workload_name() } else { &workload.app };
     let names = workload.names.as_deref();
-    // The peer then equals that of a proxy without these names, so the control plane counts both in one series.
+    // A canonical name that equals its label is omitted. The peer then equals that of a proxy without these names, so
+    // the control plane counts both in one series.
     let unless_equal =
         |name: Option<&String>, label: &str| name.filter(|name| *name != label).cloned().unwrap_or_default();
     TrafficPeer {

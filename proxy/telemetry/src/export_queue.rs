@@ -59,7 +59,7 @@ impl<T> ExportQueue<T> {
             bytes <= BATCH_BYTES
         };
         let fitting = waiting.iter().take(BATCH_ITEMS).take_while(|item| fits(item)).count();
-        // One that is larger than a message should be is sent alone.
+        // An item that exceeds the size of a batch is sent alone.
         let taken = fitting.max(1).min(waiting.len());
         let rest = waiting.split_off(taken);
         mem::replace(&mut waiting, rest)

@@ -28,13 +28,13 @@ impl<T: Eq + Hash + ?Sized> LabelTable<T> {
         Self { ids, all: HashMap::from_iter([(0, first)]), kept: HashSet::default(), last_id: 0, max }
     }
 
-    /// `None` if the table is full.
+    /// The ID of a label set, which is added if it is new. `None` if the table is full.
     pub(crate) fn intern(&mut self, labels: impl Borrow<T> + Into<Arc<T>>) -> Option<u32> {
         let has_capacity = self.all.len() < self.max;
         self.ids.get::<T>(labels.borrow()).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
     }
 
-    /// For the few sets that must have an ID.
+    /// Interns a label set even if the table is full, for the few sets that must have an ID.
     pub(crate) fn intern_unbounded(&mut self, labels: impl Into<Arc<T>>) -> u32 {
         let labels = labels.into();
         if let Some(id) = self.ids.get(&labels) {

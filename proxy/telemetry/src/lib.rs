@@ -69,27 +69,27 @@ pub use trace::{ClientSpans, Trace, trace_of};
 pub struct Telemetry {
     /// The workload as the proxy's flags describe it.
     configured: OwnWorkload,
-    /// The same with the names of its pod, once the control plane has sent them.
+    /// The workload with the names of its pod, once the control plane has sent them.
     named: OnceLock<OwnWorkload>,
     peers: Mutex<LabelTable<PeerLabels>>,
     tags: Mutex<LabelTable<Tags>>,
     shards: Box<[Mutex<Shard>]>,
     /// A scrape and an expiry each hold this lock throughout, so that a scrape sees each count exactly once.
     carried_over: Mutex<metrics::CarriedOver>,
-    /// By worker.
+    /// The distinct calls, in one table for each worker.
     pub calls: Box<[CallTable]>,
     logs: LogFiles,
     taps: Taps,
-    /// For the control plane.
+    /// The access log entries that wait to be sent to the control plane.
     log_entries: ExportQueue<AccessLogEntry>,
-    /// For the control plane.
+    /// The spans that wait to be sent to the control plane.
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
     /// The DNS names that did not resolve at the last lookup.
     pub dns_failures: DnsFailures,
     /// The TLS handshakes with clients outside the mesh.
     pub edge_handshakes: EdgeHandshakes,
-    /// For the flight recorder, until the next report.
+    /// Failed and slow requests for the control plane's flight recorder. The next report takes them.
     recorded: Mutex<Vec<AccessLogEntry>>,
     /// What is wrong with this proxy, for its reports.
     pub problems: Problems,

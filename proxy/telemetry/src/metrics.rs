@@ -41,7 +41,7 @@ pub struct RequestKey {
     pub flags: ResponseFlags,
     /// The labels that a `Telemetry` resource adds.
     pub tags: TagsId,
-    /// Only reports have it.
+    /// The request's outcome. It appears in reports to the control plane, but is no label of the metrics.
     pub outcome: Outcome,
     /// The IDs of its route and of its gRPC method, which the shard sets. Only reports have them.
     pub routes: [u32; 2],
@@ -82,7 +82,7 @@ pub struct TcpKey {
     pub flags: ResponseFlags,
     /// The labels that a `Telemetry` resource adds.
     pub tags: TagsId,
-    /// Only reports have it.
+    /// The connection's outcome. It appears in reports to the control plane, but is no label of the metrics.
     pub outcome: Outcome,
 }
 

@@ -61,7 +61,8 @@ impl Telemetry {
             text.truncate(text.floor_char_boundary(ReportedCall::TEXT_BYTES_MAX));
         }
         let mut recorded = self.recorded.lock();
-        // Without a connection to the control plane nothing drains them, and the newest matter most.
+        // Without a connection to the control plane, no report takes the entries. The oldest are dropped, because the
+        // newest matter most.
         if recorded.len() == RECORDED_MAX {
             recorded.drain(..RECORDED_MAX / 2);
         }
@@ -73,7 +74,7 @@ impl Telemetry {
         std::mem::take(&mut self.recorded.lock())
     }
 
-    /// Queues an access log entry for those backends, and for open taps.
+    /// Queues an access log entry for the telemetry `backends`, and for open taps.
     pub(crate) fn send(&self, stream_info: &StreamInfo, backends: Vec<String>) {
         let mut entry = log_entry(stream_info);
         let is_tapped = self.taps.is_active().then(|| self.taps.should_send(&entry)).flatten();

@@ -142,7 +142,7 @@ impl ClientSpans {
         self.spans.push(ClientSpan { id, start_time: SystemTime::now(), endpoint, end_time: None, outcome });
     }
 
-    /// Records the outcome of the last one.
+    /// Ends the span of the last attempt with its outcome.
     pub fn end(&mut self, outcome: Result<u16, String>) {
         if let Some(span) = self.spans.last_mut() {
             (span.end_time, span.outcome) = (Some(SystemTime::now()), outcome);

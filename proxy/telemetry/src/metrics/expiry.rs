@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::{InternedPeer, LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};
 
-    /// It has room for two peers.
+    /// Telemetry whose label table has room for two peers.
     fn telemetry() -> Telemetry {
         let mut config = Config::default();
         config.limits.metric_label_sets_max = 3;

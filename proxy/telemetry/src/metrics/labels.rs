@@ -28,7 +28,7 @@ impl Telemetry {
         labels
     }
 
-    /// As in Istio, they lack the response, which a running stream does not have yet.
+    /// The labels of a running stream. As in Istio, they lack the response's labels, which are not known yet.
     pub(super) fn stream_labels(&self, key: StreamKey) -> Labels {
         self.peer_label_pairs(key.direction, key.source, key.destination)
     }

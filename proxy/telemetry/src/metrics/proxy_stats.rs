@@ -30,9 +30,9 @@ pub struct ProxyStats {
     pub audited: Counter,
     /// `ext_authz` checks that this proxy's cache has answered.
     pub authz_proxy_hits: Counter,
-    /// Those that the control plane's cache has answered.
+    /// `ext_authz` checks that the control plane's cache has answered.
     pub authz_control_plane_hits: Counter,
-    /// Those that neither cache has answered.
+    /// `ext_authz` checks that neither the proxy's cache nor the control plane's has answered.
     pub authz_misses: Counter,
     /// Failed checks for which a stale cached response was used.
     pub authz_masked_failures: Counter,

@@ -16,7 +16,7 @@ struct Series<C> {
 }
 
 impl<C: Counts> Series<C> {
-    /// Different keys may have the same labels.
+    /// Groups counts into series. Counts of different keys are added up if they have the same labels.
     fn new(counts: impl IntoIterator<Item = (Option<Arc<Tags>>, Labels, C)>) -> Self {
         let mut series = Self { plain: BTreeMap::new(), tagged: Vec::new() };
         for (tags, labels, counts) in counts {
@@ -53,7 +53,8 @@ impl<C: Counts> Series<C> {
         }
     }
 
-    /// Carries over the `expired` counts of the series that it still has, and drops the counts of all others.
+    /// Adds the `expired` counts to `carried_over` for the series that still exist, and drops the counts of all other
+    /// series.
     fn carry_over(&self, expired: &Self, families: &[Family<C>], carried_over: &mut ByFamily<C>) {
         for &(metric, name, ..) in families {
             let sums = carried_over.entry(name).or_default();
@@ -159,7 +160,7 @@ const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (Metric::RequestSize, "istio_request_bytes", "Request body sizes.", |counts| Sample::Histogram(&counts.received)),
     (Metric::ResponseSize, "istio_response_bytes", "Response body sizes.", |counts| Sample::Histogram(&counts.sent)),
 ];
-/// Istio has neither. They follow the overrides of its request count.
+/// Two metrics that Istio does not have. The `Telemetry` overrides of Istio's request count apply to them.
 const ATTEMPT_FAMILIES: [Family<StreamCounts>; 2] = [
     (Metric::RequestCount, "meshstore_requests_active", "Requests in flight.", |counts| Sample::Gauge(counts.active)),
     (Metric::RequestCount, "meshstore_request_retries_total", "Failed attempts that were retried.", |counts| {

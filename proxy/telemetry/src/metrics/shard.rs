@@ -211,7 +211,8 @@ impl Shard {
                 *id = table.intern(route).unwrap_or_default();
             }
         }
-        // Routes multiply the series, so they must not use up those of the peers.
+        // Route labels multiply the series. New keys lose them once half of the limit is used, which leaves the rest
+        // for new peers.
         if self.requests.len() >= SERIES_MAX / 2 && !self.requests.contains_key(&key) {
             key.routes = [0; 2];
         }
@@ -240,8 +241,8 @@ impl Shard {
         InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
-    /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the
-    /// connection.
+    /// Counts a closed connection. `is_reset` means that the server has reset it in place of a response. Returns
+    /// whether the flight recorder should get the connection.
     pub fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
