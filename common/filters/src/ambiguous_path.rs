@@ -16,7 +16,8 @@ const DECODED_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct AmbiguousPath {
     path: Arc<str>,
-    /// Lazy, since most requests meet no rule on paths.
+    /// The ways in which servers may read the path. They are computed lazily, since most requests meet no rule on
+    /// paths.
     interpretations: Arc<OnceLock<Interpretations>>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) struct Interpretations {
 }
 
 impl AmbiguousPath {
-    /// `None` for a normalized path without any of these.
+    /// `None` if the normalized path has no percent-encoding, path parameter or empty segment, and so is unambiguous.
     pub(crate) fn of(path: &str) -> Option<Self> {
         let is_ambiguous = path.bytes().any(|byte| matches!(byte, b'%' | b';')) || path.contains("//");
         is_ambiguous.then(|| Self { path: path.into(), interpretations: Arc::default() })
@@ -80,7 +81,7 @@ pub fn has_traversal(path: &str) -> bool {
 /// Whether all reverse proxies resolve an original path as normalization does. For nginx, `/admin\x` and
 /// `/x/..;/admin/x` are not below `/admin/`.
 pub(crate) fn resolves_unambiguously(original: &str) -> bool {
-    // Both merge leading slashes.
+    // Leading slashes are ignored, because both normalization and reverse proxies merge them.
     let path = format!("/{}", decode(original.trim_start_matches('/'), b"."));
     let has_parent_segment = path.split('/').any(|segment| segment == "..");
     let contains_any = |texts: &[&str]| texts.iter().any(|text| path.contains(text));
@@ -117,7 +118,7 @@ fn strip_newline(path: &str) -> String {
     path.strip_suffix("%0A").unwrap_or(path).to_owned()
 }
 
-/// Also removes `.` segments.
+/// Merges repeated slashes, and removes `.` segments.
 fn merge_slashes(path: &str) -> String {
     let mut merged = String::with_capacity(path.len());
     for segment in path.split('/').skip(1) {

@@ -17,7 +17,8 @@ use crate::{
 pub struct Credential {
     /// SHA-256.
     pub digest: [u8; 32],
-    /// No API key collides with a JWT, whatever its bytes.
+    /// Whether the digest is of a JWT's issuer and claim. This keeps any API key from colliding with a JWT, whatever
+    /// its bytes.
     pub(crate) is_jwt: bool,
 }
 
@@ -39,7 +40,7 @@ pub type ApiClients = HashMap<Arc<str>, Arc<ApiClientShard>>;
 /// A shard of the clients and credentials of one namespace.
 #[derive(Debug)]
 pub struct ApiClientShard {
-    /// By the key of their buckets.
+    /// The clients, by the key of their rate limit buckets.
     pub(crate) clients: HashMap<BucketKey, Client>,
     pub(crate) credentials: HashMap<Credential, CredentialOwner>,
 }
@@ -57,7 +58,7 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct CredentialOwner {
     pub(crate) client: BucketKey,
-    /// Seconds of Unix time.
+    /// When the credential expires, in seconds of Unix time.
     pub(crate) expires: Option<u64>,
 }
 

@@ -97,7 +97,7 @@ pub struct ApiProducts(Arc<ProductIndex>);
 
 #[derive(Debug)]
 struct ProductIndex {
-    /// A wildcard is without its `*`.
+    /// The products, by the hosts that they name. A wildcard host is stored without its `*`.
     by_host: HashMap<String, Vec<Arc<Product>>>,
     /// The length of the longest name in `by_host`.
     host_bytes_max: usize,
@@ -111,7 +111,7 @@ struct ProductIndex {
 struct Product {
     namespace: Arc<str>,
     name: Arc<str>,
-    /// The most specific first.
+    /// The product's operations, the most specific first.
     operations: Arc<[Operation]>,
     header: Option<HeaderName>,
     query: String,
@@ -383,7 +383,8 @@ fn decide(products: &[&Product], head: &mut RequestHead, clients: &ApiClients) -
     let mut matched = operations(path);
     match path::decoded(path) {
         Some(decoded) if decoded == path => {}
-        // An escape must not hide another operation. It may be a part of a parameter.
+        // A percent-encoding must not hide another operation. It is not rejected outright, because it may be a part of
+        // a parameter.
         Some(decoded)
             if operations(&decoded).iter().zip(&matched).all(|(decoded, raw)| {
                 decoded.map_or(raw.is_none_or(|raw| !raw.is_anonymous), |decoded| {
@@ -421,7 +422,8 @@ fn identify(
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
-        // Such a host may route to the other namespace's application, which trusts the client's name.
+        // A host that another namespace protects may route to that namespace's application, which trusts the client's
+        // name. So this product needs a grant there.
         let protects = |other: &&Product| other.namespace != product.namespace && !other.enforcement.is_dry_run;
         if !product.is_granted && products.iter().any(protects) {
             continue;
@@ -434,7 +436,7 @@ fn identify(
         let Some((position, operation)) = position.zip(*operation) else { continue };
         let best = most_specific(products, matched, &product.namespace).filter(|best| !best.is_anonymous);
         let is_offered = |one: &&Operation| best.is_none_or(|best| !one.path.is_shadowed_by(&best.path));
-        // The product may still have the path by `**`.
+        // If a more specific operation shadows the matched one, the product may still cover the path by `**`.
         let operation =
             Some(operation).filter(is_offered).or_else(|| product.operations(&head.method, path).find(is_offered));
         let operation = operation.filter(|one| allows_anonymous || !one.is_anonymous);

@@ -36,7 +36,8 @@ enum ValueMatcher {
 }
 
 impl ClaimMatch {
-    /// No other filter sets dynamic metadata.
+    /// Parses a matcher on the metadata of `jwt_authn`. Any other metadata is rejected, because no other filter sets
+    /// any.
     pub fn compile(mut matcher: MetadataMatcher) -> Result<Self, XdsError> {
         let name = |segment: PathSegment| match segment.segment {
             Some(Segment::Key(name)) => Ok(name),

@@ -20,7 +20,7 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// `None` if the client has presented none.
+    /// Copies a client's chain. `None` if the client has presented no certificate.
     pub fn new(chain: &[CertificateDer<'static>]) -> Option<Self> {
         (!chain.is_empty()).then(|| Self { chain: chain.into(), principals: Arc::default() })
     }

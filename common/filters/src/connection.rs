@@ -18,7 +18,8 @@ pub enum Direction {
 pub enum RecordedAttributes {
     /// Only the client's identity, the port and the SNI.
     Connection,
-    /// Also the method, the authority and the path. Not the query, other headers, or IP addresses.
+    /// The connection's attributes, and the method, the authority and the path. Not the query, other headers, or IP
+    /// addresses.
     RequestLine,
     /// All attributes.
     All,
@@ -29,7 +30,7 @@ pub enum RecordedAttributes {
 pub struct ConnectionInfo {
     /// The client's address, or the one that the PROXY protocol names.
     pub peer_address: SocketAddr,
-    /// Who has named that address by the PROXY protocol.
+    /// The address of the load balancer, if it has named the client by the PROXY protocol.
     pub load_balancer: Option<SocketAddr>,
     /// The proxy's own address, to which the peer connected.
     pub local_address: SocketAddr,

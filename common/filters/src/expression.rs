@@ -172,7 +172,8 @@ fn holds(condition: &IdedExpr, context: &Context<'_, '_>) -> Option<bool> {
 
 /// Checks the syntax, the depth and the patterns of an expression, with a bounded stack. Returns the patterns.
 pub(crate) fn check_syntax(source: &str) -> Result<Vec<Regex>, String> {
-    // Those in string literals count too: skipping them would take a second lexer that agrees with the parser's.
+    // Operator characters in string literals count too: skipping them would take a second lexer that agrees with the
+    // parser's.
     let operators = source.bytes().filter(|byte| b"+-*/%<>=!?.[".contains(byte)).count() + source.matches("in").count();
     if operators > OPERATORS_MAX {
         return Err(format!("the expression has more than {OPERATORS_MAX} operator characters: shorten it"));

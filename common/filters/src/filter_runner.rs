@@ -31,10 +31,10 @@ pub struct FilterContext<'a, P> {
     pub route_source: Option<&'a str>,
     /// The sanitizer of its listener.
     pub sanitizer: &'a Sanitizer,
-    /// Filters may change it.
+    /// The request, which filters may change.
     pub request: FilterRequest<'a>,
-    /// The runner calls it before each filter. It may apply the filter's header operations, and returns whether the
-    /// filter runs.
+    /// A hook that the runner calls before each filter. It may apply the filter's header operations, and returns
+    /// whether the filter runs.
     pub prepare: P,
 }
 

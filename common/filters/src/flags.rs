@@ -9,7 +9,7 @@ macro_rules! flags {
         impl ResponseFlags {
             $(#[doc = concat!("`", $text, "`")] pub const $name: Self = Self(1 << $bit);)*
 
-            /// Their codes.
+            /// The short codes of the flags that are set.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 [$((Self::$name, $text)),*].into_iter().filter(move |(flag, _)| self.0 & flag.0 != 0).map(|(_, text)| text)
             }

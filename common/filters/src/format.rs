@@ -30,7 +30,7 @@ pub struct Format(Vec<FormatSegment>);
 #[derive(Clone, Debug)]
 enum FormatSegment {
     Literal(String),
-    /// Its value has at most this many characters.
+    /// A command operator, with the most characters that its value may have.
     Operator(Operator, Option<usize>),
 }
 
@@ -227,7 +227,7 @@ impl LineFormat {
             }
         };
         let omit_empty = std::mem::take(&mut wire.omit_empty_values);
-        // Keys are always sorted, whatever this says.
+        // `json_format_options` is ignored, because keys are always sorted.
         wire.json_format_options = None;
         wire.content_type.clear();
         reject_unread_fields(&wire)?;

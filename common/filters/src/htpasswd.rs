@@ -8,7 +8,7 @@ use sha_crypt::{PasswordVerifier, ShaCrypt};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
-/// Each route has a copy of its file.
+/// The largest password file. The limit is low, because each route has a copy of its file.
 const FILE_BYTES_MAX: usize = 64 << 10;
 /// Any client can make a proxy compute a hash. These bounds keep that below about a second.
 const BCRYPT_COST_MAX: u32 = 14;

@@ -227,9 +227,9 @@ pub struct HttpFilters {
 /// The filters of one route.
 #[derive(Clone, Debug, Default)]
 pub struct RouteFilters {
-    /// They replace the listener's filters of the same names.
+    /// The per-route filters, which replace the listener's filters of the same names.
     overrides: BTreeMap<String, Arc<dyn HttpFilter>>,
-    /// They follow the listener's filters.
+    /// The route's own filters, which run after the listener's filters.
     pub own: Option<Arc<OwnFilters>>,
 }
 

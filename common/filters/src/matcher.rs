@@ -48,13 +48,13 @@ pub struct RequestView<'a> {
     pub method: &'a Method,
     /// `http` or `https`.
     pub scheme: &'a str,
-    /// In lower case; it may have a port.
+    /// The authority in lower case. It may have a port.
     pub authority: &'a str,
-    /// Without the query.
+    /// The path, without the query.
     pub path: &'a str,
-    /// Only if servers may interpret `path` differently.
+    /// The interpretations of `path`, if servers may read it differently.
     pub ambiguous_path: Option<&'a AmbiguousPath>,
-    /// Without the `?`.
+    /// The query string, without the `?`.
     pub query: Option<&'a str>,
     /// All headers.
     pub headers: &'a Headers,
@@ -440,13 +440,13 @@ pub struct Claims(pub Arc<Value>);
 /// A condition on the path, without its query string.
 #[derive(Clone, Debug)]
 pub enum PathMatch {
-    /// The path begins with it.
+    /// The path begins with this prefix.
     Prefix(Box<str>),
     /// A prefix that ends at a segment's end; it has no trailing slash.
     SeparatedPrefix(Box<str>),
     /// The whole path.
     Exact(Box<str>),
-    /// It matches the whole path.
+    /// A regular expression that matches the whole path.
     Regex(Regex),
     /// Any CONNECT request. The others match none.
     Connect,

@@ -29,9 +29,9 @@ pub struct Mutations(Option<Arc<Operations>>);
 #[derive(Clone, Debug, Default)]
 struct Operations {
     remove_known: Vec<KnownHeader>,
-    /// The other names to remove.
+    /// The headers to remove, other than the known ones.
     remove: Vec<HeaderName>,
-    /// They match the names of further headers to remove.
+    /// Matchers for the names of further headers to remove.
     remove_on_match: Vec<StringMatcher>,
     add: Vec<(HeaderName, Value, HeaderAppendAction)>,
     /// The new `host`, which `:authority` sets too.

@@ -53,9 +53,9 @@ pub trait NetworkFilter: Debug + Send + Sync {
 /// What a filter decides about a connection.
 #[derive(Debug)]
 pub enum ConnectionDecision {
-    /// The next filter sees it.
+    /// The connection goes on to the next filter.
     Allowed,
-    /// It is closed.
+    /// The connection is closed.
     Denied,
     /// An external authorization service decides.
     ExtAuthz(Arc<ConnectionAuthorizer>),
@@ -66,7 +66,7 @@ pub enum ConnectionDecision {
 /// The filter state of a connection.
 #[derive(Debug, Default)]
 pub struct FilterState {
-    /// For later filters.
+    /// The shadow rules that have matched, which later filters read.
     metadata: DynamicMetadata,
     /// The `LOG` rules that it matches.
     pub audited: Vec<Arc<str>>,

@@ -81,9 +81,9 @@ pub struct PathRules {
 /// What happens to `%2F` and `%5C` in paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EscapedSlashes {
-    /// They stay as they are.
+    /// Escaped slashes stay as they are.
     Keep,
-    /// They are unescaped.
+    /// Escaped slashes are decoded.
     Unescape,
     /// The request gets status 400.
     Reject,
@@ -300,7 +300,7 @@ const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-/// Source: RFC 3986, section 2.2.
+/// Whether a byte is one of the `sub-delims` of RFC 3986, section 2.2.
 const fn is_sub_delimiter(byte: u8) -> bool {
     matches!(byte, b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=')
 }
@@ -369,7 +369,7 @@ mod tests {
         Ok((parts.headers.get_str(HOST).expect("text").to_owned(), parts.uri.to_string()))
     }
 
-    /// What Envoy 1.40 does, but for the last two.
+    /// The expected paths are those of Envoy 1.40, except for the last two cases.
     #[test]
     fn paths_are_normalized_as_in_envoy() {
         for (target, expected) in [
@@ -405,7 +405,7 @@ mod tests {
             ("/a;x/b", "/a;x/b"),
             ("/a/..;/b", "/b"),
             ("/a/.;x/b", "/a/b"),
-            // Envoy decodes these to what the next Envoy parses differently.
+            // Envoy normalizes these two paths to a form that a second Envoy would change again.
             ("/a/%2e%2e;/b", "/b"),
             ("/%%34%31", "/%%341"),
         ] {

@@ -16,7 +16,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct PathMatcher {
     literal: StringMatcher,
-    /// Only if it has percent-encodings: its forms for the [`Interpretations`] of the same names.
+    /// The pattern in the forms that match the `upper_case` and `decoded` [`Interpretations`] of a path. Both are
+    /// `None` unless the pattern has percent-encodings.
     upper_case: Option<StringMatcher>,
     decoded: Option<StringMatcher>,
 }
@@ -143,7 +144,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_definite_result_holds_for_the_server(path in r"/((a|b|\.|\.\.|)(/|/|%2f|%5C|;|%3B)){0,5}z", is_tomcat: bool) {
-            // Normalization has removed these.
+            // A matcher never sees dot segments, because normalization has removed them.
             let path = path.split('/').filter(|segment| !matches!(*segment, "." | "..")).collect::<Vec<_>>().join("/");
             let file = served(&path, is_tomcat);
             match matches("/a/*", &path) {

@@ -34,7 +34,7 @@ pub enum XdsError {
     /// A field has an invalid value.
     #[error("{field}: {reason}")]
     Invalid {
-        /// Its name.
+        /// The name of the field.
         field: &'static str,
         /// What is wrong.
         reason: String,

@@ -37,7 +37,7 @@ impl PublicUrlRules {
     pub const METADATA: &str = "meshstore.public_url";
     /// The destination port in a PROXY header that means HTTPS.
     pub const HTTPS_PORT: &str = "https_port";
-    /// It is present if trusted proxies set `x-forwarded-host` and `x-forwarded-port`.
+    /// The field that is present if trusted proxies set `x-forwarded-host` and `x-forwarded-port`.
     pub const FORWARDED_HOST: &str = "forwarded_host";
     /// The addresses of the load balancers, separated by commas. Default: any peer.
     pub const TRUSTED_RANGES: &str = "trusted_ranges";

@@ -43,7 +43,7 @@ pub enum LimitAttribute {
 }
 
 impl LimitAttribute {
-    /// `None` for an unknown name.
+    /// Parses the name of an attribute. `None` for an unknown name.
     pub fn parse(name: &str) -> Option<Self> {
         let inside = |prefix| name.strip_prefix(prefix)?.strip_suffix(']');
         Some(match name {
@@ -63,12 +63,13 @@ impl LimitAttribute {
         })
     }
 
-    /// Whether a connection has it, too.
+    /// Whether a TCP connection has this attribute, too, and not only a request.
     pub fn is_of_connection(&self) -> bool {
         matches!(self, Self::Principal | Self::ClientAddress)
     }
 
-    /// Empty if it is missing, so that all such requests share one bucket.
+    /// The attribute's value for a request or a connection. It is empty if missing, so that all such requests share one
+    /// bucket.
     fn value<'a>(&self, input: RbacInput<'a>, call: Option<&'a ApiCall>, route: &'a str) -> Cow<'a, [u8]> {
         let RbacInput { connection, request } = input;
         let view = request.map(|(view, _)| view);
@@ -128,7 +129,7 @@ struct Limit {
     rate: Rate,
     enforcement: Enforcement,
     rules: Rules,
-    /// By the index of the rule.
+    /// The tokens that a matching request costs, by the index of the rule.
     costs: Vec<u64>,
     routes: Vec<String>,
     by: Vec<LimitAttribute>,

@@ -42,7 +42,7 @@ const EFFECTIVE_POLICY: &str = "shadow_effective_policy_id";
 #[derive(Debug)]
 pub(crate) struct Rules {
     action: rbac::Action,
-    /// By name, in order.
+    /// The policies, in the order of their names.
     policies: BTreeMap<Arc<str>, Policy>,
 }
 
@@ -60,7 +60,7 @@ enum Condition {
     Any(Vec<Self>),
     Not(Box<Self>),
     Header(HeaderMatch),
-    /// Without the query.
+    /// The request's path, without the query.
     Path(Box<PathMatcher>),
     DirectRemoteIp(IpNet),
     RemoteIp(IpNet),

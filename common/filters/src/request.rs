@@ -86,13 +86,13 @@ pub struct LocalReply {
     pub outcome: Outcome,
     /// The response's status.
     pub status: StatusCode,
-    /// It may be empty.
+    /// The response's body, which may be empty.
     pub body: Bytes,
-    /// They replace the proxy's own.
+    /// Response headers, which replace the proxy's own headers of the same names.
     pub headers: HeaderMap,
     /// Sent as a gRPC response to any client. Without it, a gRPC client gets the gRPC status that `status` maps to.
     pub grpc_status: Option<u32>,
-    /// For metrics and access logs.
+    /// Envoy's response flags, for metrics and access logs.
     pub flags: ResponseFlags,
     /// Envoy's response code details, for the access log.
     pub details: Option<Arc<str>>,

@@ -81,7 +81,7 @@ pub struct Sanitizer {
     drops_trailers: bool,
     /// The folded names of the headers that only a filter sets.
     of_filters: Vec<String>,
-    /// They match the headers that an external authorization service may set.
+    /// Matchers for the headers that an external authorization service may set.
     of_provider: Vec<StringMatcher>,
     /// The headers that authorization policies read, each with its folded name.
     of_policies: Vec<(HeaderName, String)>,
@@ -92,9 +92,9 @@ pub struct Sanitizer {
 enum Treatment {
     /// The proxy has no interest in it.
     Forward,
-    /// It stays in the head, where the proxy reads it. It is removed from the trailers.
+    /// The header stays in the head, where the proxy reads it. It is removed from the trailers.
     KeepInHead,
-    /// It moves to the request's [`WithheldHeaders`].
+    /// The header moves to the request's [`WithheldHeaders`].
     Withhold,
     Remove,
 }

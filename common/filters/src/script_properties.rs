@@ -32,7 +32,7 @@ pub struct TlsSession {
 pub struct ScriptProperties<'a> {
     /// The client's connection.
     pub connection: &'a ConnectionInfo,
-    /// `None` without TLS.
+    /// The client's TLS session. `None` without TLS.
     pub session: Option<&'a TlsSession>,
     /// The client's HTTP version.
     pub version: Version,

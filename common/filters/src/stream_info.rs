@@ -27,13 +27,13 @@ pub struct StreamInfo {
     pub source: Arc<PeerLabels>,
     /// The endpoint, or only its service.
     pub destination: Arc<PeerLabels>,
-    /// `None` of a TCP connection.
+    /// The details of an HTTP request. `None` for a TCP connection.
     pub http: Option<HttpInfo>,
     /// Envoy's response flags.
     pub flags: ResponseFlags,
-    /// From the client, without headers.
+    /// The bytes from the client, without headers.
     pub bytes_received: u64,
-    /// To the client, without headers.
+    /// The bytes to the client, without headers.
     pub bytes_sent: u64,
     /// The name of the xDS cluster; empty without one.
     pub cluster: String,
@@ -43,7 +43,7 @@ pub struct StreamInfo {
     pub attempts: u32,
     /// Why the proxy rejected a connection.
     pub rejection: Option<String>,
-    /// Who has answered, or at which stage the attempt has failed.
+    /// Whether a workload or a proxy has answered, or at which stage the attempt has failed.
     pub outcome: Outcome,
     /// The resource that has caused the proxy's own reply, as `KIND NAMESPACE/NAME`.
     pub reply_source: Option<String>,
@@ -52,31 +52,31 @@ pub struct StreamInfo {
 /// What only requests have.
 #[derive(Clone, Debug, Default)]
 pub struct HttpInfo {
-    /// Empty if it could not be parsed.
+    /// The request's method. Empty if it could not be parsed.
     pub method: String,
-    /// With the query string, as the client sent it.
+    /// The path with the query string, as the client sent it.
     pub path: String,
-    /// As the client sent it.
+    /// The authority, as the client sent it.
     pub authority: String,
     /// The client's HTTP version.
     pub version: Version,
-    /// Empty without the header.
+    /// The `User-Agent` header. Empty if the request has none.
     pub user_agent: String,
     /// The client's address, if another proxy has forwarded it.
     pub client: Option<IpAddr>,
     /// The request's headers.
     pub headers: Headers,
-    /// 0 without a response.
+    /// The response's status. 0 without a response.
     pub status: u16,
     /// Whether it is a gRPC call.
     pub grpc: bool,
     /// From the response's headers or trailers.
     pub grpc_status: Option<u32>,
-    /// Empty without a response.
+    /// The response's headers. Empty without a response.
     pub response_headers: Headers,
-    /// Empty without trailers.
+    /// The response's trailers, if it has any.
     pub response_trailers: Headers,
-    /// Until the response headers were sent.
+    /// The time until the response headers were sent.
     pub response_time: Option<Duration>,
     /// For a response that may be a stream, the time until the stream began.
     pub stream_latency: Option<Duration>,
@@ -94,9 +94,9 @@ pub struct HttpInfo {
     pub route: String,
     /// The value of `x-request-id`.
     pub request_id: String,
-    /// 32 hexadecimal digits; empty without a trace.
+    /// The trace ID in 32 hexadecimal digits. Empty without a trace.
     pub trace_id: String,
-    /// 16 hexadecimal digits.
+    /// The span ID in 16 hexadecimal digits.
     pub span_id: String,
 }
 

@@ -11,7 +11,7 @@ const OPERATIONS_MAX: usize = 64;
 /// Requests of one anonymous operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnonymousRequests {
-    /// Empty for all.
+    /// The methods of the requests. Empty for all methods.
     pub methods: Vec<Method>,
     /// A regex for the whole path, without the query.
     pub path: String,

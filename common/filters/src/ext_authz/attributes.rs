@@ -34,7 +34,7 @@ const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 /// The beginning of a request's body, as a service gets it.
 #[derive(Debug)]
 pub struct BufferedBody {
-    /// At most as many as the settings allow.
+    /// The first bytes of the body, at most as many as the filter's settings allow.
     pub bytes: Bytes,
     /// The number of bytes that the client has sent so far.
     pub received: u64,
@@ -45,7 +45,7 @@ pub struct BufferedBody {
 /// Which headers of a request a service gets.
 #[derive(Debug, Default)]
 pub(super) struct AllowedHeaders {
-    /// `None` means all.
+    /// The headers that the service may get. `None` means all.
     pub(super) allowed: Option<Vec<StringMatcher>>,
     disallowed: Vec<StringMatcher>,
 }

@@ -33,11 +33,11 @@ pub struct CacheEntry {
     pub(super) is_allow: bool,
     /// When the check request was sent, or when the entry came from the other level.
     pub(super) created: Instant,
-    /// Until then it is fresh, while it has uses.
+    /// Until when the entry is fresh, as long as it has uses left.
     pub(super) fresh_until: Instant,
-    /// Until then it may be served stale if the service fails.
+    /// Until when the entry may be served stale if the service fails.
     pub(super) stale_until: Instant,
-    /// `None` means no limit.
+    /// How many more requests the entry may serve. `None` means no limit.
     pub(super) uses: Option<u32>,
 }
 
@@ -159,7 +159,7 @@ impl CacheEntries {
         self.0.len()
     }
 
-    /// Their estimated memory.
+    /// The estimated memory of all entries.
     pub fn bytes(&self) -> u64 {
         self.0.weight()
     }
@@ -197,7 +197,7 @@ impl CacheEntries {
 /// The first level of the cache, in a proxy. A key is in at most one of its two parts.
 pub struct ResponseCache {
     allows: CacheEntries,
-    /// With the tombstones.
+    /// The denials, and the tombstones of responses that must not be cached.
     denials: CacheEntries,
 }
 

@@ -93,7 +93,8 @@ impl CachePolicy {
                 http.query.clear();
                 http.headers.remove(":path");
             }
-            // Protobuf encodes a map in any order, and this is the only one that has entries.
+            // The headers are hashed separately and sorted, because protobuf encodes a map in any order. No other map
+            // of the message has entries.
             let headers: BTreeMap<_, _> = mem::take(&mut http.headers).into_iter().collect();
             add(&message.encode_to_vec());
             for (name, value) in &headers {

@@ -27,7 +27,7 @@ pub(super) struct CheckMutations {
     set: Mutations,
     /// Values that are comma-joined to the request's in one field line. Applications that read one line see them all.
     joined: Vec<(HeaderName, HeaderValue)>,
-    /// Made after the others.
+    /// The headers to remove. They are removed after the other mutations.
     remove: Vec<HeaderName>,
     target: Option<Uri>,
     removed_parameters: Vec<String>,

@@ -27,7 +27,7 @@ use crate::{
 
 const CHECK: &str = "/envoy.service.auth.v3.Authorization/Check";
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// The largest value of the header, in milliseconds.
+/// The largest value of the `grpc-timeout` header, in milliseconds.
 const TIMEOUT_MAX: u128 = 99_999_999;
 
 #[derive(Debug)]

@@ -55,7 +55,7 @@ pub(super) struct HttpService {
     /// Whether a request loses its `Authorization` or `Cookie` if `to_upstream` names it and the check response lacks
     /// it. A listener's service comes before JWT authentication, which still needs them.
     pub(super) replaces_credentials: bool,
-    /// Only if checks go to a fixed URL, as in nginx. It has the compiled target.
+    /// The settings and the compiled target of a subrequest, if checks go to a fixed URL, as in nginx.
     pub(super) subrequest: Option<Box<(proto::route::Subrequest, Format)>>,
 }
 

@@ -35,7 +35,7 @@ use crate::{
 pub struct Authorizer {
     /// The service's cluster.
     pub cluster: AuthzCluster,
-    /// `None` if the service gets no body.
+    /// How much of a request's body the service gets. `None` if it gets no body.
     pub body: Option<BufferConfig>,
     service: Service,
     pub(super) allowed_headers: AllowedHeaders,
@@ -45,7 +45,7 @@ pub struct Authorizer {
     clears_route_cache: bool,
     /// Whether the service's decision is only reported, and not enforced.
     pub is_dry_run: bool,
-    /// `None` if its responses are not cached.
+    /// The cache settings. `None` if the service's responses are not cached.
     pub(crate) cache: Option<CachePolicy>,
     /// Where a client is redirected that the service denies with status 401.
     sign_in_url: Option<Format>,

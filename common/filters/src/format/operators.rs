@@ -107,7 +107,7 @@ const FIELDS: &[Field] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Argument {
     None,
-    /// It is optional.
+    /// An optional time format.
     TimeFormat,
     /// `HEADER` or `HEADER?OTHER`.
     Headers,
@@ -147,7 +147,7 @@ impl Operator {
         if let Some((.., compile)) = WITH_ARGUMENT.iter().find(|(known, ..)| *known == name) {
             return compile(given);
         }
-        // Its arguments choose the form of the name.
+        // The argument of `GRPC_STATUS` chooses how the status is written, and only some forms are supported.
         if name == "GRPC_STATUS" && !matches!(given, "" | "SNAKE_STRING") {
             return Err(XdsError::Unsupported(format!("%GRPC_STATUS({given})%")));
         }

@@ -9,7 +9,7 @@ use chrono::{
 
 use crate::protobuf::XdsError;
 
-/// For example `2026-12-23T06:22:19.004Z`.
+/// The default format, which gives for example `2026-12-23T06:22:19.004Z`.
 const DEFAULT: &str = "%Y-%m-%dT%H:%M:%S%.3fZ";
 
 /// Envoy's format specifiers, each with its equivalent in `chrono`.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use message::{Headers, known::GRPC_TIMEOUT};
 
 const DIGITS_MAX: usize = 8;
-/// A shorter delay in the proxy is not worth a new header.
+/// `grpc-timeout` is reduced only if a call has spent at least this long in the proxy. A shorter delay is not worth
+/// rewriting the header.
 const DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// The client's timeout. `None` without a valid header.

@@ -65,7 +65,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         content_types: take_all(&mut common.content_type_matcher, StringMatcher::compile)?,
         uncompressible_statuses: mem::take(&mut responses.uncompressible_response_codes),
     };
-    // This proxy always does so.
+    // The field is ignored, because this proxy always weakens the `ETag` of a compressed response.
     responses.weaken_etag_on_compress = false;
     reject_unread_fields(&common)?;
     reject_unread_fields(&responses)?;

@@ -115,7 +115,8 @@ impl HttpFilter for Policy {
     }
 
     fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
-        // Also without an allowed origin, or a cache would serve this response to one. Source: the Fetch Standard.
+        // `Vary` is set even without an allowed origin. Otherwise a cache would serve this response to an allowed
+        // origin. Source: the Fetch Standard.
         vary::add(headers, "Origin");
         let Some(AllowedOrigin(origin)) = filter_state.get() else { return };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);

@@ -24,7 +24,7 @@ use crate::{
 struct Fault {
     delay: Option<(Fraction, Duration)>,
     abort: Option<(Fraction, LocalReply)>,
-    /// Only requests that match all of them are affected.
+    /// Header matchers. Only requests that match all of them get a fault.
     headers: Vec<HeaderMatch>,
 }
 

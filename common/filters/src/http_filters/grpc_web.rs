@@ -13,7 +13,7 @@ pub(super) struct GrpcWeb;
 /// The encoding of a gRPC-Web body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebEncoding {
-    /// As in gRPC.
+    /// The binary form, whose messages are framed as in gRPC.
     Binary,
     /// The text form.
     Base64,

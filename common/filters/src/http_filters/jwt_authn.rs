@@ -79,7 +79,7 @@ struct Provider {
     lacks_jwks: bool,
     forward: bool,
     payload_header: Option<HeaderName>,
-    /// Each with the path to its claim.
+    /// The headers that pass claims to the application, each with the path to its claim.
     claim_headers: Vec<(HeaderName, Vec<String>)>,
     /// Claims that are split at spaces into lists.
     space_delimited: Vec<String>,
@@ -106,7 +106,7 @@ enum JwtError {
     Expired,
     NotYetValid,
     Audience,
-    /// Envoy has no such limit.
+    /// The request has too many JWTs. Envoy has no such limit.
     TooMany,
 }
 
@@ -133,7 +133,8 @@ impl JwtError {
         let outcome = match self {
             Self::Missing | Self::Malformed | Self::Expired | Self::TooMany => Outcome::Unauthenticated,
             Self::NoKey | Self::Signature if provider.is_some_and(|one| one.lacks_jwks) => Outcome::ProviderFailed,
-            // A wrong issuer, audience or JWKS in the policy rejects tokens that used to pass.
+            // The other errors count as denials by policy, because a wrong issuer, audience or JWKS in the policy
+            // causes them for good tokens.
             _ => Outcome::Denied,
         };
         let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
@@ -214,7 +215,8 @@ impl JwtAuthn {
                 (bearer.restrict_claims)(fields);
                 bearer.verified = Some(Arc::new(claims.clone()));
             }
-            // Otherwise a user could hide the claims of its login from a DENY policy, by adding any valid JWT.
+            // The claims of a trusted login are not replaced. Otherwise a user could hide them from a DENY policy, by
+            // adding any valid JWT.
             if !head.extensions.get().is_some_and(crate::LoggedIn::is_trusted) {
                 head.extensions.insert(Claims(Arc::new(claims)));
             }
@@ -263,7 +265,8 @@ impl HttpFilter for JwtAuthn {
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         if self.bypasses_preflight && is_preflight(request.head) {
-            // Any client can make its request look like a preflight.
+            // A preflight request skips verification, so its JWTs are removed. Any client can make its request look
+            // like a preflight.
             for location in self.locations.keys() {
                 if !location.tokens(request.head).is_empty() {
                     location.remove(request.head);
@@ -478,7 +481,7 @@ impl Provider {
             match find(claims, path) {
                 Some(Value::String(text)) => set(name, text),
                 Some(value @ (Value::Number(_) | Value::Bool(_))) => set(name, &value.to_string()),
-                // Those that were split at their spaces.
+                // A claim that was split at its spaces is joined again for the header.
                 Some(Value::Array(parts)) if path.len() == 1 && self.space_delimited.contains(&path[0]) => {
                     let parts: Vec<_> = parts.iter().filter_map(Value::as_str).collect();
                     set(name, &parts.join(" "));
@@ -501,7 +504,7 @@ fn reason(error: &ErrorKind) -> JwtError {
 }
 
 impl Key {
-    /// `None` if the key cannot verify signatures.
+    /// Parses a key of a JWKS. `None` if the key cannot verify signatures.
     fn new(wire: &jsonwebtoken::jwk::Jwk, audiences: &[String], leeway: u32) -> Option<Self> {
         let material = DecodingKey::from_jwk(wire).ok()?;
         let algorithms = match wire.common.key_algorithm {

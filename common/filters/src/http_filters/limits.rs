@@ -39,7 +39,7 @@ impl HttpFilter for RateLimits {
 
 impl HttpFilter for ApiProducts {
     fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
-        // They are reserved on all hosts, since a host without a product may route to the same application.
+        // The API headers are reserved on all hosts, since a host without a product may route to the same application.
         for name in API_HEADERS {
             sanitizer.reserve(name);
         }

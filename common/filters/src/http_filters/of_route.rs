@@ -43,7 +43,7 @@ pub struct OwnFilters {
     pub version: u64,
     /// Response header mutations, each with the statuses that it applies to.
     pub status_headers: Vec<(Vec<u32>, Mutations)>,
-    /// The types of the filters, in order. The sanitizer and the other steps before them have none.
+    /// The types of the filters, in order. The route's sanitizer and the other leading steps have no type.
     types: Vec<FilterType>,
     /// Whether an endpoint or a redirect gets the path as the client has spelled it.
     pub keeps_path_spelling: bool,
@@ -54,7 +54,7 @@ pub struct OwnFilters {
 }
 
 impl OwnFilters {
-    /// Their key in a route's `typed_per_filter_config`.
+    /// The key of these filters in a route's `typed_per_filter_config`.
     pub const NAME: &str = "meshstore.route_filters";
 
     pub(super) fn compile(config: &Any) -> Result<Self, XdsError> {
@@ -123,7 +123,7 @@ impl OwnFilters {
         Ok(())
     }
 
-    /// Whether they keep some clients from the backend.
+    /// Whether any of the filters keeps some clients from the backend.
     pub fn restricts_access(&self) -> bool {
         self.types.iter().copied().any(FilterType::restricts_access)
     }
@@ -145,7 +145,7 @@ impl OwnFilters {
         own
     }
 
-    /// The clusters that they call.
+    /// The clusters that the filters call.
     pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.filters.iter().filter_map(|filter| filter.cluster())
     }
@@ -199,7 +199,8 @@ mod tests {
         assert_eq!(own.version, compile(["ConfigMap a/c", ""]).version);
     }
 
-    /// Otherwise an ambiguous spelling of the route's path would fall through to a route without the check.
+    /// If a client certificate did not count as access control, an ambiguous spelling of the route's path would fall
+    /// through to a route without the check.
     #[test]
     fn a_client_certificate_restricts_access() {
         let compile =

@@ -21,7 +21,7 @@ pub(super) const HEADERS: [&str; 4] = [VERIFY, SUBJECT, ISSUER, CERTIFICATE];
 
 #[derive(Debug)]
 struct CertificateCheck {
-    /// `None` accepts every subject.
+    /// The pattern that the certificate's subject must match. `None` accepts every subject.
     subject: Option<Regex>,
     /// The response to a client without an acceptable certificate.
     missing: LocalReply,

@@ -98,7 +98,7 @@ pub struct ClientLimits {
     pub id: Arc<str>,
     /// The requests that one client may have in flight.
     pub concurrent_requests_max: Option<u32>,
-    /// Each with the ID of its buckets.
+    /// The rate limits of each client, each with the ID of its buckets.
     rates: Vec<(Arc<str>, Rate)>,
     exempt: Ranges,
     status: StatusCode,

@@ -33,7 +33,8 @@ impl HttpFilter for ForwardedHeaders {
         let is_valid =
             |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-' || (*byte == b'_' && self.allows_underscores);
         headers.retain(|header| header.name.iter().all(is_valid));
-        // The gateway has appended its peer to what that peer has sent.
+        // The gateway has appended its peer to `X-Forwarded-For`, so the part before the last comma is the original
+        // value.
         if let Some((sent, _)) = headers.get_str(X_FORWARDED_FOR).and_then(|hops| hops.rsplit_once(',')) {
             let sent = sent.to_owned();
             headers.insert(ORIGINAL_FORWARDED_FOR, sent);

@@ -65,7 +65,7 @@ pub struct LoggedIn {
     pub claims: Arc<Value>,
     /// The end of the session, which also ends its open streams.
     pub ends: SystemTime,
-    /// A JWT.
+    /// The user's OIDC ID token, a JWT.
     pub id_token: String,
     /// The `Set-Cookie` headers of a refreshed session.
     pub cookies: HeaderMap,
@@ -177,7 +177,8 @@ impl HttpFilter for Login {
     fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
         for cookie in filter_state.get::<LoggedIn>().into_iter().flat_map(|user| user.cookies.values()) {
             headers.append(SET_COOKIE, cookie);
-            // A shared cache would give the session to other users.
+            // A shared cache must not store a response with the session's cookie, or it would give the session to other
+            // users.
             headers.insert(CACHE_CONTROL, "no-store");
         }
     }
