@@ -181,7 +181,7 @@ impl Lease {
         }
     }
 
-    /// `None` if only the global bucket can decide.
+    /// Decides about a request from the lease alone. `None` if only the global bucket can decide.
     fn try_take(&mut self, cost: u64, now: Instant) -> Option<Outcome> {
         if cost > self.rate.burst() && self.remaining.is_some() {
             return Some(Outcome::Exhausted(self.bucket_status(now)));
@@ -207,14 +207,15 @@ impl Lease {
         }
         let prefetch = match self.remaining {
             None => 0,
-            // No prefetch could cover such a request. It would only leave the bucket short for another proxy.
+            // A request that costs more than the largest prefetch gets none. A prefetch could not cover it, and would
+            // only leave the bucket short for another proxy.
             Some(_) if self.cost > (self.rate.burst() / PREFETCH_DIVISOR).max(1) => 0,
             Some((_, at)) if now < at + LEASE_TARGET => self.size.saturating_mul(2).max(1),
             Some(_) => (self.size / 2).max(1),
         };
         let held = self.held(now);
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
-        // After a denial, only the waiters for which the bucket has enough tokens.
+        // After a recent denial, the call asks only for the tokens of those waiters that the bucket can still cover.
         let recent = self.remaining.filter(|(_, at)| all_or_nothing && self.was_refused && now < *at + DENIAL_TTL);
         let available = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
         let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= available).unwrap_or(sum);
@@ -235,7 +236,7 @@ impl Lease {
         self.tokens = self.held(now).saturating_add(granted.tokens);
         self.expires = expires;
         if std::mem::replace(&mut self.refill_at, granted.refill_at) != granted.refill_at {
-            // They belong to an earlier period.
+            // The bucket has been refilled, so the outdated tokens belong to an earlier period, and are not returned.
             self.outdated = 0;
         }
         self.was_refused = granted.tokens < request.needed;
@@ -299,7 +300,7 @@ impl Leases {
         }
         let lease = leases.entry(key.clone()).or_insert_with(|| Lease::new(charge.client.clone(), charge.rate, now));
         if lease.rate != charge.rate {
-            // The limit may have been lowered.
+            // Tokens that were leased under the old rate are not used, because the limit may have been lowered.
             lease.rate = charge.rate;
             lease.outdated = lease.outdated.saturating_add(lease.held(now));
             lease.expires = now;
@@ -446,7 +447,7 @@ impl Leases {
         queue.drain(..queue.len().min(LEASES_PER_CALL_MAX)).filter_map(request).collect()
     }
 
-    /// `granted`: `None` if the call has failed.
+    /// Applies the result of a call to its leases. `granted` is `None` if the call has failed.
     fn apply(&self, requests: Vec<(LeaseKey, TokenRequest)>, granted: Option<&[TokenLease]>, sent: Instant) {
         let now = Instant::now();
         let LeaseTable { leases, queue, failures, proxies } = &mut *self.state.lock();

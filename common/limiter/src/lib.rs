@@ -44,7 +44,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(30);
 pub struct BucketStatus {
     /// The size of the bucket.
     pub limit: u64,
-    /// Tokens. For a global bucket this is an estimate.
+    /// The tokens that are left. For a global bucket this is an estimate.
     pub remaining: u64,
     /// The time until the next refill. In a denial, until the refill that covers the request.
     pub reset: Duration,
@@ -118,7 +118,7 @@ impl Denial {
 /// The decision about a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RateLimitDecision {
-    /// `None` if it is allowed.
+    /// Why the request is denied. `None` if it is allowed.
     pub denial: Option<Denial>,
     /// What a limit in dry run would have decided.
     pub dry_run: Option<Denial>,
@@ -155,7 +155,7 @@ pub struct Receipt {
 /// The buckets and leases of all limits.
 #[derive(Debug)]
 pub struct Limiter {
-    /// By the ID of the limit.
+    /// The local buckets, by the ID of their limit.
     local: Mutex<HashMap<Arc<str>, Buckets>>,
     leases: Leases,
     buckets_max: usize,
@@ -272,8 +272,8 @@ impl Limiter {
         self.leases.restore(quotas);
     }
 
-    /// Of the bucket that has denied a request and the others that would, the last to allow it. Takes and leases no
-    /// tokens.
+    /// The status of the bucket that keeps a denied request waiting longest: the `denying` one, or another exhausted
+    /// one. This takes and leases no tokens.
     fn longest_wait(&self, denying: BucketStatus, others: &[&Charge]) -> BucketStatus {
         let exhausted = others.iter().filter(|charge| !charge.enforcement.is_dry_run).filter_map(|charge| {
             let status =

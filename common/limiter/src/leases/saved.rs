@@ -79,20 +79,21 @@ impl Leases {
 }
 
 impl LeaseTable {
-    /// `None` if the bucket is invalid, or its period has ended.
+    /// Restores one saved bucket. `None` if the bucket is invalid, or its period has ended.
     fn restore(&mut self, saved: SavedBucket, now: Instant) -> Option<()> {
         let left = saved.refill_at.checked_sub(unix_micros(SystemTime::now()))?;
         let refill = now.checked_add(Duration::from_micros(left))?;
         let rate = Rate::new(saved.requests, if saved.is_daily { Period::Day } else { Period::Month }, 0)?;
         let key: LeaseKey = (saved.limit.into(), saved.key.try_into().ok()?);
-        // The number of proxies is kept only while a lease shares the allocation of the limit's ID.
+        // An existing lease's key is reused, because an entry of `proxies` is kept only while a lease shares the `Arc`
+        // of the limit's ID.
         let key = self.leases.get_key_value(&key).map_or(key, |(known, _)| known.clone());
         self.proxies.entry(key.0.clone()).or_insert(saved.proxies.max(1));
         let lease =
             self.leases.entry(key.clone()).or_insert_with(|| Lease::new(saved.client.map(Into::into), rate, now));
         // What the coordinator has reported to this process is more recent.
         if lease.remaining.is_none() {
-            // It must not count as a recent denial of the coordinator.
+            // The saved state is backdated, so that it does not count as a recent denial by the coordinator.
             let reported_at = now.checked_sub(DENIAL_TTL).unwrap_or(now);
             lease.remaining = Some((lease.rate.burst().saturating_sub(saved.used), reported_at));
             lease.expires = refill;
