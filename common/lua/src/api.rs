@@ -17,7 +17,7 @@ use crate::{
 const LOG_ENTRIES_MAX: usize = 100;
 const LOG_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// It is the application data of a VM while the run lasts.
+/// The state of one run of a script. It is stored as the VM's application data while the run lasts.
 pub(crate) struct RunState {
     pub(crate) script: Arc<Script>,
     pub(crate) limits: Limits,
@@ -82,7 +82,7 @@ pub(crate) fn no_run() -> Error {
     Error::runtime("the script has no request")
 }
 
-/// The table `host` of the prelude. A name in Envoy's spelling is a method of the API as it is.
+/// The table `host` that the prelude calls. A function with one of Envoy's names is offered to scripts unchanged.
 pub(crate) fn functions(lua: &Lua) -> Result<Table> {
     let host = Functions { lua, table: lua.create_table()? };
     add_message(&host)?;

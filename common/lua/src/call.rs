@@ -13,9 +13,9 @@ use crate::{
     script::{limit_exceeded, printable},
 };
 
-/// Bounds the load that one request can put on other services.
+/// The most uses of `httpCall` in one run. This bounds the load that one request can put on other services.
 const CALLS_MAX: usize = 16;
-/// It also applies to a call without a timeout, which Envoy would never end.
+/// The longest timeout of `httpCall`. It also applies to a call without a timeout, which Envoy would never end.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// A cluster's name has a host and a subset, so no real name is longer.
 const CLUSTER_BYTES_MAX: usize = 512;

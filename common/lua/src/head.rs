@@ -41,7 +41,7 @@ const OWNED_BY_PROXY: [known::KnownHeader; 10] = [
 pub enum Head<'a> {
     /// For `envoy_on_request`.
     Request {
-        /// It is normalized, so its `host` header has the authority.
+        /// The request's head. It is normalized, so its `host` header has the authority.
         head: &'a RequestHead,
         /// `http` or `https`.
         scheme: &'a str,
@@ -69,13 +69,13 @@ impl<'a> Head<'a> {
 /// How the head that a script has left differs from the head that it got. `None` means that a part is unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Edits {
-    /// Neither this method nor the original one is `HEAD` or `CONNECT`.
+    /// The new method. Neither it nor the original one is `HEAD` or `CONNECT`.
     pub method: Option<Method>,
-    /// It begins with a slash, and is not normalized.
+    /// The new path with its query. It begins with a slash, and is not normalized.
     pub path: Option<PathAndQuery>,
-    /// It is not normalized.
+    /// The new authority, which is not normalized.
     pub authority: Option<String>,
-    /// From 200 to 599.
+    /// The new status, from 200 to 599.
     pub status: Option<StatusCode>,
     /// Each changed header with all its values. A removed header has none.
     pub headers: Vec<(HeaderName, Vec<Vec<u8>>)>,
@@ -141,7 +141,7 @@ impl Edits {
                 let status = StatusCode::from_bytes(value).ok().filter(|status| (200..600).contains(&status.as_u16()));
                 self.status = Some(status.ok_or_else(|| invalid("a number from 200 to 599"))?);
             }
-            // The scheme of a call follows from its cluster.
+            // `:scheme` is ignored, because the scheme of a call follows from its cluster.
             _ => {}
         }
         Ok(())
@@ -174,7 +174,7 @@ pub(crate) struct HeadCopy {
 
 struct Pseudo {
     name: &'static str,
-    /// `None` in a message that the script creates.
+    /// The pseudo-header's value before the run. `None` in a message that the script creates.
     original: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
 }

@@ -107,9 +107,9 @@ pub enum LogLevel {
 pub struct HttpCall {
     /// The name of an xDS cluster, as the script has written it.
     pub cluster: String,
-    /// It has a target in origin form and a `host` header, and no framing headers.
+    /// The request's head. It has a target in origin form and a `host` header, and no framing headers.
     pub head: RequestHead,
-    /// It may be empty.
+    /// The request's body, which may be empty.
     pub body: Bytes,
     /// The time for the whole response, at most 30 seconds.
     pub timeout: Duration,
@@ -120,8 +120,8 @@ pub struct HttpCall {
 /// A whole response: the result of `httpCall`, or the arguments of `respond`.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// From `respond`, it has a status from 200 to 599 and no framing headers.
+    /// The response's head. From `respond`, it has a status from 200 to 599 and no framing headers.
     pub head: ResponseHead,
-    /// It may be empty.
+    /// The response's body, which may be empty.
     pub body: Bytes,
 }

@@ -14,7 +14,7 @@ use crate::script::limit_exceeded;
 /// The filter name and the key of the claims. Source: Istio's `payload_in_metadata`.
 const CLAIMS_FILTER: &str = "envoy.filters.http.jwt_authn";
 const CLAIMS_KEY: &str = "payload";
-/// This limit also ends the copy of a table that contains itself.
+/// The deepest nesting of a metadata value. This limit also ends the copy of a table that contains itself.
 const DEPTH_MAX: usize = 32;
 /// What each value counts besides its text.
 const VALUE_BYTES: usize = 128;

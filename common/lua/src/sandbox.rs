@@ -101,7 +101,8 @@ impl Sandbox {
         is_last: bool,
         host: &mut H,
     ) -> Result<Outcome, H::Error> {
-        // One read of a socket can have thousands of chunks, of which each gets a new time slice.
+        // The script yields before each chunk. One read of a socket can have thousands of chunks, and each gets a new
+        // time slice.
         host.pause().await;
         let SuspendedRun { thread, mut vm, .. } = *run;
         vm.begin_chunk(chunk.len())?;

@@ -11,7 +11,8 @@ pub const CODE_BYTES_MAX: usize = 64 << 10;
 pub const LIMIT_EXCEEDED: &str = "limit exceeded: ";
 /// The compiler recurses through up to 1,000 levels of nesting, which would take most of a thread's own stack.
 const COMPILER_STACK_BYTES: usize = 16 << 20;
-/// An error is shown as a problem of the proxy, and a script chooses its text.
+/// The longest error message. It is bounded because a script chooses the text, which is shown as a problem of the
+/// proxy.
 const MESSAGE_BYTES_MAX: usize = 300;
 
 /// A script with the name of its resource. Two scripts are equal if their names and their sources are.
@@ -91,7 +92,7 @@ fn compile(code: &str) -> Result<Vec<u8>, ScriptError> {
 pub struct ScriptError {
     /// The first line of the script is 1.
     pub line: Option<usize>,
-    /// One line of a few hundred bytes at most.
+    /// The error's text: one line of a few hundred bytes at most.
     pub message: String,
 }
 

@@ -57,7 +57,7 @@ pub(crate) enum Input {
     EntryPoint(&'static str),
     Nothing,
     Body(Option<Bytes>),
-    /// With whether it is the last one. Only the last chunk can be empty.
+    /// The next chunk of the body, and whether it is the last one. Only the last chunk can be empty.
     Chunk(Bytes, bool),
     Reply(Option<Reply>),
     /// The method that has yielded raises this error.
