@@ -33,7 +33,7 @@ pub struct Headers {
 struct Line {
     start: usize,
     colon: usize,
-    /// After the line end.
+    /// The offset just after the line's CR LF.
     end: usize,
     known: Option<KnownHeader>,
     /// A removed line stays in the index. If the proxy adds the header again, the name gets the case that the sender
@@ -46,7 +46,7 @@ struct Line {
 pub struct Header<'a> {
     /// A token, in the case that the sender has used.
     pub name: &'a [u8],
-    /// It may be empty, and need not be UTF-8.
+    /// The header's value. It may be empty, and need not be UTF-8.
     pub value: &'a [u8],
     /// `None` unless the name is among the [`known`](crate::known) ones.
     pub known: Option<KnownHeader>,
