@@ -16,7 +16,7 @@ pub struct Activity {
     /// When the connection was opened.
     pub(crate) epoch: Instant,
     requests: AtomicU32,
-    /// Milliseconds since `epoch`.
+    /// When the last request completed, in milliseconds since `epoch`.
     last_end: AtomicU64,
 }
 

@@ -12,7 +12,7 @@ use types::{AddressLimits, effective_address, special_address_kind};
 /// services or a cloud's metadata service (server-side request forgery).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AddressFilter {
-    /// All.
+    /// All addresses.
     Any,
     /// Unicast addresses, and loopback addresses.
     RoutableOrLoopback,
@@ -42,7 +42,7 @@ impl AddressFilter {
                 let is_exempt = limits.allowed.iter().any(|range| range.contains(&ip));
                 (is_exempt || !is_refused) && Self::RoutableRemote.allows(address)
             }
-            // The route to one of this host's own addresses has it as its source address.
+            // An address belongs to this host if the route to it has the same address as its source.
             Self::RoutableRemote => {
                 is_routable && !source_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
             }

@@ -95,9 +95,9 @@ pub struct CallerBudget(Arc<Connection>);
 struct Connection {
     pool: Arc<Pool>,
     caller: Arc<Caller>,
-    /// It closes the connection.
+    /// The handle by which the connection can be closed.
     socket: Option<Arc<ConnectionBudget>>,
-    /// What it holds in large charges.
+    /// The bytes that the connection holds in large charges.
     held_large: AtomicUsize,
     /// The lowest value of `held_large` since the supervisor has last looked.
     held_throughout: AtomicUsize,

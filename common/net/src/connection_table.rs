@@ -82,7 +82,7 @@ struct Table {
     clients: HashMap<ClientKey, usize>,
     /// The clients that held a large part of a budget when the connections were last ranked.
     heavy: HashSet<ClientKey>,
-    /// By [`Resource`]: the namespaces that were above their share then.
+    /// For each [`Resource`], the namespaces that were above their share at the last ranking.
     excesses: [HashMap<Namespace, Excess>; 3],
     /// The work that was shed or refused, by [`Resource`].
     shed: [u64; 3],
@@ -105,9 +105,9 @@ struct Connection {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionRank {
     Idle,
-    /// It serves a request, but its client has many more connections.
+    /// The connection serves a request, but its client has many more connections.
     Busy,
-    /// Its client may be about to send a request.
+    /// The connection is new, so its client may be about to send a request.
     New,
 }
 
@@ -292,7 +292,7 @@ mod tests {
     const ONE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
     const OTHER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
-    /// Which of them are open.
+    /// Whether each connection is still open, and not evicted.
     fn open(slots: &mut [(Slot, Evicted)]) -> Vec<bool> {
         slots.iter_mut().map(|(_, evicted)| evicted.try_recv() == Err(TryRecvError::Empty)).collect()
     }

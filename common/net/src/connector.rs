@@ -313,7 +313,8 @@ fn host(uri: &Uri) -> Option<&str> {
 #[derive(Debug)]
 pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
-    /// Towards a server of the mesh: where to record that it rejects our certificate, and that certificate.
+    /// Our credentials and the certificate that we presented, if the server is in the mesh. If it rejects that
+    /// certificate, the credentials record this.
     own: Option<(Credentials, Svid)>,
     /// Whether a forward proxy reads the requests, which then need an absolute URI.
     is_proxied: bool,

@@ -26,9 +26,9 @@ const FIELDS_PER_ITEM: usize = 16;
 #[derive(Clone, Copy, Debug)]
 pub struct DecodeLimit {
     fields_max: usize,
-    /// `None` if the type is unknown.
+    /// Decodes a message, to count its fields. `None` if the message's type is unknown.
     decode: Option<fn(&mut CountedReads<'_>)>,
-    /// Only for a batch. Reads its items without keeping them.
+    /// Reads the items of a batch without keeping them. `None` for a message that is no batch.
     skip_items: Option<fn(&mut CountedReads<'_>)>,
 }
 
@@ -123,7 +123,7 @@ pub(crate) struct MessageScanner {
     missing: usize,
     /// Bytes that have arrived of the current message.
     arrived: usize,
-    /// These bytes, if the message is long enough to be checked.
+    /// A copy of the current message's bytes so far, if the message is long enough to be checked.
     copy: Option<Vec<u8>>,
     has_message: bool,
 }
@@ -221,7 +221,7 @@ mod tests {
         data: Vec<u8>,
     }
 
-    /// Ten fields.
+    /// Allows ten fields in a message.
     const LIMIT: DecodeLimit = DecodeLimit::of::<Tree, u8>(10);
 
     fn framed(message: &[u8]) -> Vec<u8> {

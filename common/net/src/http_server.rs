@@ -118,7 +118,7 @@ pub struct HttpServer {
     pub security: Security,
     /// The credentials of a mesh listener. They report which clients' certificates are revoked.
     pub credentials: Option<Credentials>,
-    /// For authenticated connections.
+    /// The HTTP/2 settings of authenticated connections.
     pub http2: Http2Config,
     /// The limits of connections.
     pub limits: Limits,
@@ -188,7 +188,7 @@ impl HttpServer {
 
 struct Worker {
     server: HttpServer,
-    /// For requests that have not arrived completely. `None` if the clients are trusted.
+    /// The memory budget for requests that have not arrived completely. `None` if the clients are trusted.
     budget: Option<Budget>,
     /// What the threads share that accept from the same socket.
     thread: Option<(AcceptThread, PortConnections)>,
@@ -273,11 +273,11 @@ fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
 struct ConnectionExpiry {
     /// Its max connection duration; `None`: until the client's certificate expires.
     age_max: Option<Duration>,
-    /// Beyond this many HTTP/2 control frames a second.
+    /// The connection is closed if its client sends more HTTP/2 control frames a second than this.
     control_frames_max: Option<u32>,
-    /// The client, whose certificate may be revoked.
+    /// Signals that the client's certificate is revoked.
     revocation: Option<RevocationWatch>,
-    /// The client holds memory that other callers need.
+    /// Cancelled when the client holds memory that other callers need.
     closed: CancellationToken,
     /// The server shuts down gracefully: open requests are drained.
     stop: CancellationToken,

@@ -197,7 +197,7 @@ struct Accepted {
 }
 
 impl Accepted {
-    /// `None` if the connection limit is reached.
+    /// Admits a plaintext connection. `None` if the connection limit is reached.
     fn plain(self, connections: &PortConnections) -> Option<Connection> {
         let slot = connections.authenticated.admit(self.addr.ip())?;
         let peer = PeerInfo::without_certificate(self.addr);

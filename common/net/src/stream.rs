@@ -29,7 +29,7 @@ pub struct Connection {
     peer: PeerInfo,
     is_authenticated: bool,
     slot: Slot,
-    /// The task that serves the connection takes it.
+    /// Signals the connection's eviction. The task that serves the connection takes this receiver.
     pub(crate) evicted: Option<Evicted>,
     _counted: Option<CountedConnection>,
 }

@@ -29,8 +29,8 @@ use crate::grpc_messages::MessageScanner;
 
 /// The task and the stream of a call, without its headers.
 const CALL_BYTES: usize = 8 << 10;
-/// The same for a long-lived call. It is lower than the real cost, so that it leaves a service account its thousands of
-/// proxies. Their services limit the number of such calls.
+/// The bytes that are charged for a long-lived call. This is below the real cost, so that one service account can have
+/// thousands of proxies. The gRPC services themselves limit the number of such calls.
 const LONG_LIVED_CALL_BYTES: usize = 2 << 10;
 /// A request exists as it has arrived, in one buffer, and decoded. Only the first counts for a call that needs a
 /// permit, because the permits bound the others.
@@ -50,10 +50,11 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the calls of a method last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
-    /// It builds its response, and ends. It holds one of its caller's permits until then, unless its client stalls.
+    /// The call builds its response, and ends. It holds one of its caller's permits until then, unless its client
+    /// stalls.
     Finite,
-    /// It has one request, and then waits for events, as a lock or a watch does. That of a user holds a permit until
-    /// its response has begun, because it may begin with the whole configuration.
+    /// The call has one request, and then waits for events, as a lock or a watch does. A user's call holds a permit
+    /// until its response has begun, because that response may begin with the whole configuration.
     LongLived,
     /// Its client sends a stream of requests.
     ClientStream,
@@ -65,7 +66,7 @@ pub(super) struct Call {
     budget: CallerBudget,
     /// Its key among the connection's calls.
     key: usize,
-    /// `None` after its end.
+    /// What the call holds while it runs. `None` after it has ended.
     running: Mutex<Option<Running>>,
     delivery: Mutex<Delivery>,
 }
@@ -84,7 +85,8 @@ struct Admission {
     _call: Charge,
     _request: Charge,
     permit: Option<OwnedSemaphorePermit>,
-    /// It replaces the permit while the client does not read, so that the caller's other calls go on.
+    /// A charge for the responses that the handler may have built ahead. It replaces the permit while the client does
+    /// not read, so that the caller's other calls go on.
     built_ahead: Option<Charge>,
 }
 
@@ -142,7 +144,7 @@ impl CallerBudget {
         })
     }
 
-    /// Also returns the body for the call's handler.
+    /// Admits a call within its caller's budget, and returns the request's body for the call's handler.
     async fn admit(
         &self,
         headers: &HeaderMap,

@@ -29,7 +29,8 @@ use super::{ClientKey, ConnectionTable, shedding::Candidate, totals::Totals, usa
 pub(super) const READER_TICKS_MAX: usize = 30;
 
 thread_local! {
-    /// Tokio's `task_local!` would do the same, but costs a request one percent of its instructions.
+    /// The account of the task that is being polled. Tokio's `task_local!` would do the same, but costs a request one
+    /// percent of its instructions.
     ///
     /// The value is empty between two polls, so it needs no destructor. With one, each access would have to check
     /// whether the destructor is registered.
@@ -80,7 +81,7 @@ struct Handle {
 /// The accounts of one connection and its streams, or of one task in the background.
 pub(super) struct Ledger {
     table: Arc<ConnectionTable>,
-    /// `None` for a task in the background.
+    /// The client of the connection. `None` for a task in the background.
     pub(super) client: Option<ClientKey>,
     held: Mutex<Held>,
 }
@@ -98,7 +99,7 @@ struct Held {
     /// The connection was shed, so all parts are written off.
     is_evicted: bool,
     has_completed_request: bool,
-    /// By [`Awaits`].
+    /// The progress of the connection's transfers, indexed by [`Awaits`].
     progress: [Progress; 2],
     /// The last tick in which a reader took data that had waited since an earlier tick.
     reader_resumed: Option<usize>,
@@ -119,7 +120,7 @@ enum TaskState {
     /// The part is the connection's own, or its task has ended. Only closing the connection frees its memory.
     #[default]
     Absent,
-    /// It has no waker until its first poll.
+    /// The task is running. It has no waker until its first poll.
     Running(Option<Waker>),
     /// The part is written off until its task has ended.
     Shed,
@@ -317,7 +318,8 @@ impl Account {
             let mut held = ledger.held.lock();
             let part = held.part(*task);
             part.usage.replace(old, new);
-            // Most callers pass a constant for one of the two, so only the code of a release has this check.
+            // A task may wait for its bytes to be released. Most callers pass a constant for `old` or `new`, so the
+            // compiler keeps this check only where bytes can shrink.
             if new.bytes < old.bytes
                 && part.awaits_release
                 && let TaskState::Running(Some(waker)) = &part.task

@@ -62,7 +62,7 @@ pub(super) struct Candidate {
     pub(super) other_requests: usize,
     /// The heads, uploads and chunks of responses that wait for a peer.
     pub(super) transfers: usize,
-    /// Those of the transfers that make no progress.
+    /// The number of transfers that make no progress.
     pub(super) stalled: usize,
     /// The transfers whose reader has shown no progress for a tick. That reader may only be slow.
     pub(super) unread: usize,
@@ -187,7 +187,8 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
     let classify = |one: &Candidate| {
         let is_oversized = amount(one) > share.saturating_mul(OVERSIZE_FACTOR);
         if one.is_new() && one.is_stalled() && !one.is_heavy {
-            // Its head may only wait for a worker that a flood keeps busy. So the flood's own connections go first.
+            // A light client's new connection may look stalled only because a flood keeps the worker busy. So it ranks
+            // after the flood's own connections.
             Some(Class::Flooding)
         } else if one.is_stalled() || (has_many_unread && one.is_unread()) {
             Some(Class::Stalled)
@@ -198,7 +199,8 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
         } else if is_oversized {
             Some(Class::Oversized)
         } else if resource == Resource::Connections {
-            // Their limit never shrinks, so refusals are enough to keep it.
+            // No other connection is closed for the connection limit. That limit never shrinks, so refusing new
+            // connections is enough to keep it.
             None
         } else if resource == Resource::Memory && (one.transfers > 0 || !one.holds_little(budget)) {
             Some(Class::Buffering)

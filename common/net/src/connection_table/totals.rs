@@ -15,7 +15,7 @@ const AWAITS_WORK: usize = 1 << (usize::BITS - 1);
 /// The sums over all accounts of a table.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
-    /// By [`Resource`], as are the budgets.
+    /// The amounts in use. Like `budgets`, this is indexed by [`Resource`].
     used: [AtomicUsize; 2],
     pub(super) budgets: [AtomicUsize; 2],
     pub(super) ticks: AtomicUsize,

@@ -24,7 +24,7 @@ const PREFACE_BYTES: usize = HTTP2_PREFACE.len();
 #[derive(Debug)]
 pub(super) struct PrefaceTimeout<T> {
     connection: T,
-    /// `None` once the preface has arrived.
+    /// The state of the wait for the preface. `None` once the preface has arrived.
     preface: Option<Preface>,
     /// Whether the bytes so far are those of the HTTP/2 preface.
     matches_http2: bool,

@@ -116,11 +116,11 @@ impl ConnectionBudget {
 /// The framing of a request's body.
 #[derive(Clone, Copy, Debug)]
 pub enum BodyKind {
-    /// It is one request.
+    /// The body is one request.
     Unary,
-    /// It is a stream of gRPC messages.
+    /// The body is a stream of gRPC messages.
     GrpcStream,
-    /// It is a stream of JSON objects, whose handler bounds each.
+    /// The body is a stream of JSON objects, whose handler bounds each.
     JsonStream,
 }
 
@@ -135,12 +135,12 @@ pub struct RequestBody<B> {
 struct BodyLimiter {
     connection: Arc<ConnectionBudget>,
     kind: BodyKind,
-    /// `None` for a body that needs no scan.
+    /// Finds the gRPC messages in the body. `None` for a body that needs no scan.
     messages: Option<MessageScanner>,
     /// The last frame of a unary call's message, until the body ends. The handler would wait for that with the message
     /// decoded, which takes far more memory than the budget counts.
     withheld: Option<Frame<Bytes>>,
-    /// Bytes of the headers, until they count.
+    /// The size of the request's headers, until it is charged to the budget.
     headers: usize,
     received: usize,
     /// Bytes that this request has taken from the budget.

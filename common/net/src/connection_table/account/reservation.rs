@@ -107,7 +107,7 @@ impl Drop for Reservation {
 }
 
 impl Transfer {
-    /// Changes its memory. That is no progress.
+    /// Changes the transfer's reserved memory. That does not count as progress.
     pub fn resize(&mut self, bytes: usize) {
         self.reservation.resize(bytes);
     }
