@@ -66,7 +66,7 @@ impl LoginError {
     /// Whether the provider or the settings of this client are at fault, so that no user can cause or avoid it.
     pub fn is_of_provider(&self) -> bool {
         match self {
-            // A forged callback causes these two codes.
+            // These two codes are not the provider's fault, because any client can cause them by a forged callback.
             Self::NoToken(code) => code != "invalid_grant" && code != "invalid_request",
             _ => matches!(self, Self::IdToken(_) | Self::Unavailable(_)),
         }

@@ -107,7 +107,7 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    /// About what it takes on the heap.
+    /// An estimate of the heap memory of the provider's metadata.
     fn bytes(&self) -> usize {
         let required = [&self.authorization_endpoint, &self.token_endpoint, &self.jwks_uri];
         let optional = [
@@ -202,7 +202,8 @@ impl Transport {
         let call = async {
             let _permit = self.calls.acquire().await;
             let (head, body) = self.client.send(request.map(Bytes::from)).await.map_err(unavailable)?.into_parts();
-            // Otherwise its body could pass for a refusal, which ends a session.
+            // These statuses count as an outage. Otherwise the response's body could pass for a refusal, which ends a
+            // session.
             if head.status.is_server_error()
                 || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&head.status)
             {

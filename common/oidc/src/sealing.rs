@@ -9,10 +9,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// A key that all replicas share. A value that is sealed for one `purpose` cannot be opened for another.
 pub trait Seal {
-    /// `None` if the key is unusable.
+    /// Encrypts a value for one purpose. `None` if the key is unusable.
     fn encrypt(&self, purpose: &str, plaintext: &[u8]) -> Option<Vec<u8>>;
 
-    /// `None` if this key has not encrypted the value for that purpose.
+    /// Decrypts a value. `None` if this key has not encrypted it for that purpose.
     fn decrypt(&self, purpose: &str, ciphertext: &[u8]) -> Option<Vec<u8>>;
 
     /// Encrypts a value, as text for a URL or a cookie. It can be opened until `expires`, in seconds of Unix time.

@@ -21,9 +21,9 @@ pub fn logout_token(cookie_secret: &[u8]) -> String {
 /// The sessions that one user has signed out of. Each `expires` and `now` is in seconds of Unix time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignOuts {
-    /// All that were issued up to this time are invalid.
+    /// All sessions that were issued up to this time are invalid.
     issued_until: u64,
-    /// The expiry of each later one, by the time at which it was issued.
+    /// The expiry of each later session that has ended, by the time at which it was issued.
     sessions: BTreeMap<u64, u64>,
     /// When the last session expires that was ever inserted. Afterwards the record is needless.
     pub expires: u64,

@@ -13,9 +13,9 @@ const USER_INFO_RETRY_SECONDS: u64 = 60;
 /// The verified tokens of a user.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct Tokens {
-    /// A JWT. It may have expired.
+    /// The ID token, a JWT. It may have expired.
     pub id_token: String,
-    /// `None` if the provider has issued none.
+    /// The refresh token. `None` if the provider has issued none.
     pub refresh_token: Option<String>,
     /// When the provider should be asked again, in seconds of Unix time.
     pub refresh_at: u64,
