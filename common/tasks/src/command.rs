@@ -22,13 +22,13 @@ const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 /// Why a command has given no output.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It cannot be started, or its output cannot be read.
+    /// The command cannot be started, or its output cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It has failed. The text is the last line of its standard error.
+    /// The command has failed. The text is the last line of its standard error.
     #[error("{0}: {1:.300}")]
     Failed(ExitStatus, String),
-    /// It has hung, and was killed.
+    /// The command has hung, and was killed.
     #[error("it has not exited within {TIMEOUT:?}")]
     Timeout,
 }

@@ -11,7 +11,7 @@ use rustix::process::{Signal, getpid, kill_process};
 
 /// The environment variable that turns this on.
 pub const VARIABLE: &str = "MESHSTORE_EXIT_WITH_PARENT";
-/// Its only value: the pipe is standard input.
+/// The variable's only value, which says that the pipe is standard input.
 pub const STDIN: &str = "stdin";
 /// The grace period of the shutdown after the parent has exited. Then the process exits immediately.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);

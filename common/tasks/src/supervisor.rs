@@ -30,7 +30,7 @@ const RESTART: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 /// A task has exited although its group was not stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskFailure {
-    /// It panicked.
+    /// The task panicked.
     #[error("task {task} panicked: {message}")]
     Panicked {
         /// The name of the task.
@@ -38,7 +38,7 @@ pub enum TaskFailure {
         /// The message of the panic.
         message: String,
     },
-    /// It returned an error.
+    /// The task returned an error.
     #[error("task {task} failed: {message}")]
     Failed {
         /// The name of the task.
@@ -46,7 +46,7 @@ pub enum TaskFailure {
         /// The error, with its causes.
         message: String,
     },
-    /// It returned.
+    /// The task returned early, without an error.
     #[error("task {0} exited early")]
     Exited(&'static str),
 }
@@ -54,7 +54,7 @@ pub enum TaskFailure {
 /// The long-running tasks of one process. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor {
-    /// By name. Names are constants, so this table and the metrics are bounded.
+    /// The status of the tasks, by name. Names are constants, so this table and the metrics are bounded.
     tasks: Arc<Mutex<BTreeMap<&'static str, TaskStatus>>>,
     fatal: Arc<SetOnce<TaskFailure>>,
 }
@@ -138,9 +138,8 @@ impl TaskGroup {
         self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Runs such a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never
-    /// dropped.
-    /// The handle yields its output, or `None` after a panic.
+    /// Runs a task whose failure is fatal, and that has work to finish when the group stops. It watches the
+    /// [stop token](Self::stop_token) itself, and is never dropped. The handle yields its output, or `None` after a panic.
     pub fn spawn_graceful<T: Send + 'static>(
         &self,
         name: &'static str,
