@@ -23,7 +23,7 @@ pub(crate) enum ExtendedKeyUsage {
 
 pub(crate) struct Anchor {
     pub(crate) id: RootId,
-    /// In seconds of Unix time.
+    /// The start of the CA's validity, in seconds of Unix time.
     pub(crate) not_before: i64,
     /// webpki ignores the path length constraint of an anchor.
     issues_only_leaves: bool,
@@ -97,7 +97,7 @@ mod tests {
     type Ca = CertifiedIssuer<'static, KeyPair>;
     const WORKLOAD: &str = "spiffe://east/ns/default/sa/a";
 
-    /// All have the same subject.
+    /// The parameters of a test CA. All such CAs have the same subject.
     fn params(key_identifier: u8, constraints: BasicConstraints) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(constraints);

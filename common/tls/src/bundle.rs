@@ -22,11 +22,12 @@ use crate::{
 pub struct TrustBundle {
     trust_domain: TrustDomain,
     roots: Vec<CertificateDer<'static>>,
-    /// In the same order. The control plane sends the root of the active CA first.
+    /// The IDs of the roots, in the order of their certificates. The control plane sends the root of the active CA
+    /// first.
     pub(crate) root_ids: Vec<RootId>,
     pub(crate) anchors: Arc<[Anchor]>,
-    /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the
-    /// roots.
+    /// The revoked certificates of a federated trust domain. Those of our own domain are in the credentials, since they
+    /// change apart from the roots.
     pub(crate) revocations: Revocations,
 }
 

@@ -222,7 +222,7 @@ impl Credentials {
     fn watch(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: Option<RootId>) -> RevocationWatch {
         let federated = Some(trust_domain).filter(|other| *other != self.0.state.load().bundles.own().trust_domain());
         let certificate = WatchedCertificate { federated: federated.cloned(), serial, root };
-        // It may have been revoked since the handshake.
+        // The watch starts with the current status, because the certificate may have been revoked since the handshake.
         self.0.watches.add(certificate, |certificate| self.0.state.load().status(certificate))
     }
 

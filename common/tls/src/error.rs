@@ -36,7 +36,7 @@ pub enum CredentialsError {
     KeyMode {
         /// The key's file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The permission bits of the key's file.
         mode: u32,
     },
     /// The text is not the expected PEM.

@@ -45,9 +45,9 @@ pub enum PeerError {
     /// A trust domain that is not accepted here, or whose roots we do not have.
     #[error("the peer belongs to another mesh, trust domain {found}; this side belongs to {ours}")]
     TrustDomain {
-        /// The peer's.
+        /// The peer's trust domain.
         found: TrustDomain,
-        /// Our own.
+        /// Our own trust domain.
         ours: TrustDomain,
     },
     /// The peer's certificate is valid, but its identity is not accepted here.
@@ -128,7 +128,7 @@ impl RootId {
 pub struct PeerSvid {
     /// The peer's identity.
     pub id: SpiffeId,
-    /// Zero unless it has 16 bytes: another trust domain chooses its own serial numbers.
+    /// The leaf's serial number, or zero unless it has 16 bytes: another trust domain chooses its own serial numbers.
     pub serial: [u8; 16],
     /// The root of its chain.
     pub root: RootId,

@@ -11,11 +11,12 @@ use rustls::{
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = aws_lc_rs::default_provider();
-        // Envoy and Go prefer it too. It is as strong as the P-256 and X25519 of a handshake, and CPUs accelerate its
-        // hash.
+        // AES-128-GCM comes first, as in Envoy and Go. It is as strong as the P-256 and X25519 of a handshake, and CPUs
+        // accelerate its hash.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-        // Traffic that is recorded today then stays secret from a later quantum computer. A client also sends the
-        // X25519 half of this key share on its own, so a server without ML-KEM needs no further round trip.
+        // The post-quantum key exchange comes first, so that recorded traffic stays secret from a later quantum
+        // computer. A client also sends the X25519 half of this key share on its own, so a server without ML-KEM needs
+        // no further round trip.
         provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519MLKEM768);
         Arc::new(provider)
     });

@@ -27,8 +27,8 @@ const SERVER_SESSIONS_MAX: usize = 512;
 pub struct SessionCache<C>(Mutex<Option<Sessions<C>>>);
 
 struct Sessions<C> {
-    /// It owns the session store. A handshake that is in progress when it is replaced adds its ticket to the discarded
-    /// store.
+    /// The rustls configuration, which owns the session store. A handshake that is in progress when the configuration
+    /// is replaced adds its ticket to the discarded store.
     config: Arc<C>,
     credentials: Weak<State>,
     expires: Instant,
@@ -126,7 +126,7 @@ mod tests {
             Ok(server.handshake_kind().unwrap())
         }
 
-        /// One side, and its peer.
+        /// The credentials of one side of the handshake, and those of its peer.
         fn sides(&self, is_client: bool) -> (&Credentials, &Credentials) {
             if is_client { (&self.client, &self.server) } else { (&self.server, &self.client) }
         }

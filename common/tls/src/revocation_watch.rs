@@ -31,7 +31,7 @@ struct State {
 
 #[derive(Debug)]
 pub(crate) struct WatchedCertificate {
-    /// Its trust domain, unless that is our own.
+    /// The certificate's trust domain, unless that is our own.
     pub(crate) federated: Option<TrustDomain>,
     pub(crate) serial: [u8; 16],
     /// The root whose removal revokes it, too. `None` if only a CRL counts.

@@ -48,7 +48,7 @@ impl Revocations {
         Ok(Self(Arc::new(serials)))
     }
 
-    /// These and one more.
+    /// A copy of these revocations, with one more serial number.
     #[must_use]
     pub fn with(&self, serial: [u8; 16]) -> Self {
         let serials = self.0.keys().copied().chain([serial]);

@@ -48,7 +48,7 @@ pub struct Svid {
     root: RootId,
     #[debug(skip)]
     pub(crate) certified: Arc<CertifiedKey>,
-    /// In the format in which it was given.
+    /// The private key, in the format in which it was given.
     #[debug(skip)]
     key: Arc<Zeroizing<Vec<u8>>>,
 }

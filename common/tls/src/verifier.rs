@@ -37,7 +37,7 @@ pub enum ExpectedPeer {
     AnyTrustDomain,
     /// Any of our own trust domain, and this one service account of the others whose roots we have.
     OwnTrustDomainOr(Namespace, ServiceAccount),
-    /// These only; none, if the list is empty.
+    /// Only these identities. An empty list accepts no peer.
     OneOf(Vec<SpiffeId>),
     /// The workloads among these: no host, administrator or other identity of [`types::RESERVED_NAMESPACES`].
     Workloads(Box<ExpectedPeer>),
@@ -147,7 +147,8 @@ impl ClientCertVerifier for Verifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// None: the roots may be rotated while a configuration lives, and mesh clients have one certificate.
+    /// The handshake names no CAs: the roots may be rotated while a configuration lives, and mesh clients have only one
+    /// certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

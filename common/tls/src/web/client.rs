@@ -148,7 +148,7 @@ impl ServerCertVerifier for SanVerifier {
             };
         }
         let valid = self.hosts.iter().find_map(|name| check(name).ok());
-        // None is valid: the error for the first one says why.
+        // If the certificate is valid for none of the names, the error for the first name says why.
         valid.map_or_else(|| self.hosts.first().map_or(Err(NotValidForName.into()), check), Ok)
     }
 

@@ -75,6 +75,6 @@ fn write(directory: &Path, files: &CertificateFiles, certificate: &str, key: &st
     }
     pem::write_private(&files.key, key.as_bytes())?;
     pem::write_private(&files.cert, certificate.as_bytes())?;
-    // Clients may need to read it.
+    // The certificate is world-readable, because clients may need it to verify the server.
     fs::set_permissions(&files.cert, Permissions::from_mode(0o644))
 }

@@ -49,7 +49,7 @@ pub struct ServerFiles {
 }
 
 impl ServerFiles {
-    /// One certificate; clients need none.
+    /// The files of a server with one certificate, which requires none from its clients.
     pub fn new(cert: PathBuf, key: PathBuf) -> Self {
         Self { certificates: vec![CertificateFiles { cert, key }], ..Self::default() }
     }

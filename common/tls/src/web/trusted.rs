@@ -22,7 +22,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 #[derive(Debug)]
 pub(super) struct CaFileVerifier {
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    /// Verifies against the same certificates.
+    /// Verifies chains, with the certificates of the file as their CAs.
     pub(super) ca_verifier: Arc<WebPkiServerVerifier>,
 }
 
