@@ -13,8 +13,8 @@ use crate::UserRole;
 /// The callers of a method. Administrators may call every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
-    /// Also callers without a certificate. The response is public, or the request carries a token that the service
-    /// checks.
+    /// All callers, also those without a certificate. The response is public, or the request carries a token that the
+    /// service checks.
     Unauthenticated,
     /// The proxies of workloads.
     Workloads,
@@ -36,7 +36,7 @@ pub enum Callers {
 /// clients, it holds while the store's authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreRule {
-    /// Also clients that have not logged in.
+    /// All clients, also those that have not logged in.
     Public,
     /// The store's users, the mesh's users, and applications with a grant. Some handlers restrict more: only `root`
     /// changes alarms, or reads the roles of other users.

@@ -10,10 +10,10 @@ const DIGITS_MAX: usize = 18;
 /// Why a string is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
-    /// It is not a sequence of numbers with units.
+    /// The text is not a sequence of numbers with units.
     #[error("{0:?} is not a duration such as 5s, 1m30s or 250ms")]
     Malformed(String),
-    /// It does not fit into protobuf's `Duration`.
+    /// The duration does not fit into protobuf's `Duration`.
     #[error("{0:?} is longer than 10000 years")]
     TooLong(String),
 }

@@ -246,7 +246,8 @@ impl SpiffeId {
 pub enum UserRole {
     /// Reads the configuration, without its secrets, and the telemetry.
     Viewer,
-    /// Also changes the configuration of the namespaces that have an `EditorGrant` for it.
+    /// Reads as a viewer does, and changes the configuration of the namespaces that have an `EditorGrant` for this
+    /// user.
     Editor,
     /// May do everything.
     Administrator,
@@ -299,7 +300,7 @@ fn parse_service_account(path: &str) -> Option<Path> {
     Some(Path::ServiceAccount(Namespace::parse(namespace).ok()?, ServiceAccount::parse(service_account).ok()?))
 }
 
-/// Source: SPIFFE-ID, section 2.2.
+/// Whether `text` is a valid segment of a SPIFFE ID's path. Source: SPIFFE-ID, section 2.2.
 fn is_path_segment(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !["", ".", ".."].contains(&text) && text.bytes().all(allowed)

@@ -2,7 +2,7 @@
 
 /// `source` or `destination`: the side whose proxy reports the metric.
 pub const REPORTER: &str = "reporter";
-/// The source workload. The mesh-wide metrics leave out the last one.
+/// The labels of the source workload. The mesh-wide metrics leave out the last one.
 pub const SOURCE: [&str; 8] = [
     "source_workload",
     "source_workload_namespace",
@@ -13,7 +13,7 @@ pub const SOURCE: [&str; 8] = [
     "source_canonical_revision",
     "source_cluster",
 ];
-/// The destination workload, in the same order.
+/// The labels of the destination workload, in the same order as those of the source.
 pub const DESTINATION: [&str; 8] = [
     "destination_workload",
     "destination_workload_namespace",
@@ -32,7 +32,7 @@ pub const SECURITY_POLICY: &str = "connection_security_policy";
 pub const PROTOCOL: &str = "request_protocol";
 /// The HTTP status.
 pub const RESPONSE_CODE: &str = "response_code";
-/// Empty for other requests than gRPC.
+/// The label with the gRPC status. Its value is empty for other requests than gRPC.
 pub const GRPC_STATUS: &str = "grpc_response_status";
 /// Envoy's response flags.
 pub const RESPONSE_FLAGS: &str = "response_flags";

@@ -225,7 +225,8 @@ pub enum ClusterName<'a> {
 }
 
 impl<'a> ClusterName<'a> {
-    /// `None` for the name of any other cluster, such as [`PASSTHROUGH_CLUSTER`].
+    /// Parses the name of an inbound or outbound cluster. `None` for any other cluster, such as
+    /// [`PASSTHROUGH_CLUSTER`].
     pub fn parse(name: &'a str) -> Option<Self> {
         let mut parts = name.splitn(4, '|');
         let direction = parts.next()?;

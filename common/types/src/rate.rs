@@ -68,7 +68,7 @@ impl Rate {
         (requests > 0).then_some(Self { requests, per, burst })
     }
 
-    /// For messages, such as `10 per minute`.
+    /// The rate as text for messages, such as `10 per minute`.
     pub fn text(self) -> String {
         format!("{} per {}", self.requests, self.period_name())
     }
@@ -272,9 +272,9 @@ pub struct Charge {
     pub client: Option<Arc<str>>,
     /// The bucket's size and refill.
     pub rate: Rate,
-    /// Tokens.
+    /// The number of tokens to take.
     pub cost: u64,
-    /// What happens without them.
+    /// How the limit is enforced if the bucket lacks the tokens.
     pub enforcement: Enforcement,
 }
 
@@ -285,9 +285,9 @@ pub struct ApiCall {
     pub namespace: Arc<str>,
     /// The name of the `ApiClient`.
     pub client: Arc<str>,
-    /// Empty if no product of the client has the operation.
+    /// The name of the `ApiProduct`. Empty if no product of the client has the operation.
     pub product: Arc<str>,
-    /// Empty in the same case.
+    /// The API operation that was called. Empty if no product of the client has it.
     pub operation: Arc<str>,
 }
 

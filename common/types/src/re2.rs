@@ -55,11 +55,11 @@ fn error(text: impl Into<String>) -> RegexError {
 /// What an expression is compiled for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RegexUse {
-    /// It must match the whole text, as in Envoy's matchers.
+    /// The expression must match the whole text, as in Envoy's matchers.
     FullMatch,
-    /// It may match any part of the text.
+    /// The expression may match any part of the text.
     Search,
-    /// It is the pattern of a [`Substitution`].
+    /// The expression is the pattern of a [`Substitution`].
     Rewrite,
 }
 
@@ -78,7 +78,7 @@ struct Shared {
 enum Engine {
     /// Takes one step for each byte, and needs no memory to search.
     Dfa(Box<dense::DFA<Vec<u32>>>),
-    /// May have to visit each state of its NFA for each byte.
+    /// An expression without a complete DFA. A search may have to visit each state of its NFA for each byte.
     Nfa(regex::bytes::Regex),
 }
 
@@ -233,7 +233,7 @@ impl Regex {
         if self.usage() == RegexUse::Search { format!("^(?s-u:.)*?(?:{text})") } else { format!("^(?:{text})$") }
     }
 
-    /// `None` if the NFA is too large for a small DFA, or slow to build.
+    /// Builds the NFA. `None` if it is too large for a small DFA, or slow to build.
     #[expect(clippy::disallowed_methods, reason = "this type is the way to compile an expression")]
     fn nfa(&self) -> Option<NFA> {
         if self.0.translation.is_slow_to_compile() {

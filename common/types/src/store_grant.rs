@@ -14,7 +14,7 @@ pub const KEY_PREFIX: &str = "/mesh/store-grants/";
 /// Access of service accounts to the keys with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// It has to satisfy [`is_grantable`].
+    /// The prefix of the granted keys. It has to satisfy [`is_grantable`].
     pub prefix: String,
     /// The service accounts that may read and watch, as `NAMESPACE/NAME`.
     pub readers: BTreeSet<String>,

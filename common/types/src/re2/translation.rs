@@ -20,7 +20,7 @@ const STATE_BYTES: usize = 32;
 const WIDE_CLASS_BYTES: usize = 8 * STATE_BYTES;
 /// The most nodes without input in an expression with a DFA.
 const EMPTY_NODES_MAX: usize = 128;
-/// The `regex` crate allows 250 levels, and the translation adds a few.
+/// The deepest nesting of an expression. The `regex` crate allows 250 levels, and the translation adds a few.
 const DEPTH_MAX: u32 = 240;
 /// Maximum number of repetitions of one subexpression, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
