@@ -52,7 +52,7 @@ pub enum LogSink {
 #[derive(Clone, Debug)]
 enum Filter {
     Status(Comparison),
-    /// Milliseconds.
+    /// Compares the request's duration, in milliseconds.
     Duration(Comparison),
     /// Envoy's response flags. Empty: any.
     ResponseFlags(Vec<String>),
@@ -90,7 +90,7 @@ impl LogConfig {
     }
 }
 
-/// `None` if the log only duplicates the proxy's own telemetry reports.
+/// Parses the sink of a log. `None` if the log only duplicates the proxy's own telemetry reports.
 fn sink(config: &Any) -> Result<Option<LogSink>, XdsError> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);
@@ -186,7 +186,7 @@ fn expression(filter: ExtensionFilter) -> Result<Expression, XdsError> {
     let Some(extension_filter::ConfigType::TypedConfig(config)) = filter.config_type else {
         return Err(XdsError::Missing("extension_filter.typed_config"));
     };
-    // Conversions to strings are always possible.
+    // The filter's `cel_config` is ignored, because our CEL always allows conversions to strings.
     Expression::compile(&unpack::<ExpressionFilter>(&config)?.expression)
 }
 

@@ -64,7 +64,7 @@ pub struct Forward {
     pub timeout: Option<Duration>,
     /// How long the request and its response may both make no progress.
     pub idle_timeout: Option<Duration>,
-    /// `None` if requests are not retried.
+    /// The retry policy. `None` if requests are not retried.
     pub retry: Option<Arc<RetryPolicy>>,
     /// How the path is rewritten.
     pub path: Option<PathRewrite>,
@@ -98,7 +98,7 @@ enum Clusters {
     Weighted {
         clusters: Vec<(u64, ClusterEntry)>,
         total: u64,
-        /// Whether they are the two versions of a `Rollout`.
+        /// Whether the weighted clusters are the two versions of a `Rollout`.
         is_rollout: bool,
     },
 }
@@ -120,7 +120,7 @@ pub enum PathRewrite {
 /// A redirect action.
 #[derive(Debug, Default)]
 pub struct Redirect {
-    /// One of 301, 302, 303, 307 and 308.
+    /// The redirect's status: 301, 302, 303, 307 or 308.
     pub status: StatusCode,
     scheme: Option<Box<str>>,
     host: Option<Box<str>>,
@@ -141,7 +141,7 @@ enum RedirectPath {
 pub struct DirectResponse {
     /// The response's status.
     pub status: StatusCode,
-    /// It may be empty.
+    /// The response's body, which may be empty.
     pub body: Bytes,
 }
 

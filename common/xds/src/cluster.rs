@@ -81,9 +81,9 @@ pub struct ClusterConfig {
     pub address_limits: Option<Arc<types::AddressLimits>>,
     /// Its load balancing policy.
     pub balancing: LoadBalancerConfig,
-    /// Includes the TLS handshake.
+    /// The connect timeout, which includes the TLS handshake.
     pub connect_timeout: Duration,
-    /// `None`: the proxy's default.
+    /// The TCP keepalive settings. `None` for the proxy's default.
     pub keepalive: Option<Keepalive>,
     /// The HTTP protocol options.
     pub http: HttpOptions,
@@ -93,15 +93,15 @@ pub struct ClusterConfig {
     pub tcp: TcpOptions,
     /// Transport socket matches: the first that matches an endpoint's metadata selects its transport socket.
     pub transport_matches: Box<[TransportMatch]>,
-    /// For endpoints without a transport socket match.
+    /// The transport for endpoints without a transport socket match.
     pub transport: Transport,
-    /// For the endpoints with `transport`.
+    /// The version of the PROXY protocol for the endpoints that use `transport`.
     pub proxy_protocol: Option<ProxyProtocol>,
     /// Its circuit breakers.
     pub thresholds: Thresholds,
-    /// `None` without outlier detection.
+    /// The settings of outlier detection, if it is enabled.
     pub outlier: Option<Box<OutlierDetection>>,
-    /// `None` without active health checks.
+    /// The active health check, if there is one.
     pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
     pub service: Arc<Service>,
@@ -115,7 +115,7 @@ pub struct ClusterConfig {
     pub is_in_cluster_dns: bool,
     /// The instances of the Service whose names resolve also while they are no endpoints.
     pub instance_names: Box<[String]>,
-    /// The last addresses of those among them that have listened on this port.
+    /// The last address of each of the `instance_names` that has listened on this port.
     pub instance_addresses: BTreeMap<String, Ipv4Addr>,
 }
 
@@ -154,7 +154,7 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub address: A,
     /// The other address of a dual-stack pod, by which an application may call it too.
     pub second_ip: Option<IpAddr>,
-    /// At least 1.
+    /// The load balancing weight, at least 1.
     pub weight: u32,
     /// Its locality in the load assignment.
     pub locality: Locality,
@@ -205,7 +205,7 @@ impl From<SocketAddr> for EndpointId {
 pub struct Locality {
     /// 0 is the highest.
     pub priority: u32,
-    /// Its index in the assignment.
+    /// The locality's index in the load assignment.
     pub index: usize,
     /// For locality weighted load balancing; 0 if none is given.
     pub weight: u32,
@@ -254,7 +254,8 @@ impl ClusterConfig {
         if config.is_inbound()
             && let Some(bind) = &mut wire.upstream_bind_config
         {
-            // The proxy connects to its workload from this address anyway, or from one that is not even on loopback.
+            // This source address needs no binding: the proxy connects to its workload from it anyway, or from an
+            // address that is not even on loopback.
             bind.source_address.take_if(|source| source.address.parse() == Ok(INBOUND_SOURCE));
             wire.upstream_bind_config.take_if(|rest| *rest == BindConfig::default());
         }
@@ -358,7 +359,7 @@ fn dynamic_forward_proxy(custom: CustomClusterType) -> Result<Discovery, XdsErro
     (config.allow_coalesced_connections, config.allow_insecure_cluster_options) = (false, false);
     reject_unread_fields(&config)?;
     let family = dns::family(mem::take(&mut cache.dns_lookup_family))?;
-    // The proxy resolves a host again when the record's TTL expires.
+    // The DNS cache settings are ignored, because the proxy resolves a host again when the record's TTL expires.
     cache.name.clear();
     (cache.dns_refresh_rate, cache.dns_min_refresh_rate, cache.host_ttl, cache.max_hosts) = (None, None, None, None);
     reject_unread_fields(&cache)?;

@@ -21,7 +21,7 @@ use super::tls_parameters::TlsParameters;
 /// A TLS context whose certificates carry no mesh identity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EdgeTls {
-    /// At least one.
+    /// The server certificates. There is at least one.
     pub certificates: Vec<SecretSource>,
     /// `None`: the proxy does not request a client certificate.
     pub clients: Option<ClientValidation>,
@@ -52,16 +52,16 @@ impl SecretSource {
 pub enum SecretFiles {
     /// A server certificate.
     Certificate {
-        /// The leaf comes first.
+        /// The certificate chain, leaf first.
         chain: PathBuf,
         /// The private key.
         key: PathBuf,
     },
     /// The CA certificates that verify clients.
     CaCertificates {
-        /// Their certificates.
+        /// The file with the certificates of the CAs.
         roots: PathBuf,
-        /// Their revocation lists.
+        /// The file with the revocation lists of the CAs.
         crls: Option<PathBuf>,
     },
 }

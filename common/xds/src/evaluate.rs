@@ -227,7 +227,7 @@ pub fn evaluate_connection(
         }
         match filter.check_connection(connection, &mut filter_state) {
             ConnectionDecision::Allowed => {}
-            // Its bucket may depend on the client's address.
+            // The bucket of a rate limit may depend on the client's address, which was not recorded.
             ConnectionDecision::Charged(_) if recorded != RecordedAttributes::All => result.is_indeterminate = true,
             ConnectionDecision::Charged(charges) => result.charges.extend(charges),
             ConnectionDecision::Denied => break,

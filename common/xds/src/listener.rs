@@ -82,7 +82,7 @@ pub struct ListenerConfig {
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
-    /// After that time a connection without data counts as plaintext. Otherwise it is closed.
+    /// Whether a connection without data counts as plaintext after the detection timeout. Otherwise it is closed.
     pub continue_on_timeout: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
@@ -111,9 +111,9 @@ pub struct ListenerConfig {
 pub struct FilterChain {
     matches: ChainMatch,
     destination_port: Option<u32>,
-    /// `None` if the proxy does not terminate TLS.
+    /// The chain's TLS context. `None` if the proxy does not terminate TLS.
     pub tls: Option<DownstreamTls>,
-    /// In order; each connection passes them before `terminal`.
+    /// The network filters, in order. Each connection passes them before `terminal`.
     pub filters: Vec<Arc<dyn NetworkFilter>>,
     /// The filter that serves the connection.
     pub terminal: TerminalFilter,
@@ -188,11 +188,11 @@ pub struct HttpConfig {
     pub paths: PathRules,
     /// Envoy's empty `forwarding_transformation`: normalization is for routes and filters, not for endpoints.
     normalizes_internally: bool,
-    /// `None`: the proxy's default.
+    /// The idle timeout of a client's connection. `None` for the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// The listener's traffic direction.
     pub direction: Direction,
-    /// `None` if no request is traced.
+    /// The tracing settings. `None` if no request is traced.
     pub tracing: Option<Tracing>,
     /// Its access logs.
     pub logs: Arc<[LogConfig]>,
@@ -243,7 +243,7 @@ pub enum Codec {
 pub struct TcpConfig {
     /// Clusters with cumulative weights; the last sum is not 0.
     weighted_clusters: Vec<(u64, Arc<str>)>,
-    /// `None`: the proxy's default.
+    /// The idle timeout of a connection. `None` for the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// The listener's traffic direction.
     pub direction: Direction,
@@ -575,7 +575,7 @@ fn terminal_filter(
 /// The allowed protocol upgrades.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Upgrades {
-    /// By `Upgrade`, or by extended CONNECT.
+    /// Whether a WebSocket is allowed, by `Upgrade` or by extended CONNECT.
     pub websocket: bool,
     /// Tunnels that CONNECT opens.
     pub connect: bool,
@@ -610,7 +610,8 @@ impl HttpConfig {
             xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
             public_url: PublicUrlRules::default(),
             paths: PathRules {
-                // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
+                // Unlike in Envoy, normalization is on by default, because endpoints resolve the dot segments that
+                // Envoy would route unchanged.
                 normalize: enabled(wire.normalize_path.take()),
                 merge_slashes: mem::take(&mut wire.merge_slashes),
                 escaped_slashes: escaped_slashes(&mut wire)?,

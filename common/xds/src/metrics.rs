@@ -16,7 +16,7 @@ use proto::{
 };
 use types::istio_labels::UNKNOWN;
 
-/// Names and values.
+/// The names and values of a series' labels.
 pub type Labels = Vec<(Cow<'static, str>, String)>;
 
 /// A metric, as Istio's API names it.
@@ -60,7 +60,7 @@ const NAMES: [(&str, Metric); 10] = [
 /// The metric overrides of one listener.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct MetricOverrides {
-    /// Each is computed once for a request, whatever the number of metrics with its label.
+    /// The expressions for label values. Each is computed once for a request, however many metrics have its label.
     expressions: Vec<Expression>,
     metrics: Vec<MetricOverride>,
 }
@@ -74,7 +74,7 @@ struct MetricOverride {
 }
 
 impl MetricOverrides {
-    /// `None` without overrides.
+    /// Parses the overrides in a listener's metadata. `None` if it has none.
     pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Arc<Self>>, XdsError> {
         let own = metadata.and_then(|metadata| metadata.filter_metadata.get("meshstore")?.fields.get("metrics"));
         let Some(Kind::ListValue(list)) = own.and_then(|value| value.kind.as_ref()) else { return Ok(None) };

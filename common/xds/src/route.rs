@@ -78,7 +78,7 @@ pub struct RouteTable {
     by_content: PersistentMap<u64, Arc<VirtualHost>>,
     /// What serves the domains of the rejected virtual hosts.
     fallbacks: Vec<Arc<VirtualHost>>,
-    /// Its key is random, so a tenant cannot craft two virtual hosts with the same hash.
+    /// Hashes virtual hosts. The key is random, so a tenant cannot craft two virtual hosts with the same hash.
     hasher: RandomState,
     settings_hash: u64,
     inherited: Arc<InheritedSettings>,
@@ -104,7 +104,7 @@ struct VirtualHost {
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Route {
-    /// It may be empty.
+    /// The route's name, which may be empty.
     pub name: Arc<str>,
     /// The resource that it was generated from, such as `VirtualService default/reviews`.
     pub source: Option<Box<str>>,
@@ -120,7 +120,7 @@ pub struct Route {
     pub response: Mutations,
     /// What it changes and adds to the listener's filters.
     pub filters: RouteFilters,
-    /// `None` if each request is balanced by itself.
+    /// The route's session persistence. `None` if each request is balanced by itself.
     pub session: Option<Box<SessionPersistence>>,
     /// Each attempt carries its number in the `x-envoy-attempt-count` header.
     pub attempt_count: bool,
@@ -677,7 +677,8 @@ fn compile_route(
         filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
         attempt_count: outer.attempt_count,
     };
-    // These name the route in statistics and traces and have no effect here.
+    // The metadata, the decorator and `stat_prefix` name the route in Envoy's statistics and traces. They have no
+    // further effect here.
     (wire.metadata, wire.decorator) = (None, None);
     wire.stat_prefix.clear();
     reject_unread_fields(&wire)?;

@@ -21,7 +21,7 @@ use crate::cluster::cookie;
 #[derive(Debug)]
 pub struct SessionPersistence {
     settings: wire::SessionPersistence,
-    /// `None` for a cookie.
+    /// The header that carries the session. `None` if a cookie carries it.
     header: Option<HeaderName>,
 }
 

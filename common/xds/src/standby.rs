@@ -27,7 +27,7 @@ pub struct StandbyCompressor<'a> {
 }
 
 impl<'a> StandbyCompressor<'a> {
-    /// It allocates some hundred KiB, so one should serve many entries.
+    /// A compressor allocates some hundred KiB, so reuse it for many entries.
     pub fn new(dictionary: &'a [u8]) -> Self {
         Self { deflate: Deflate::new(LEVEL, false, WINDOW_BITS), dictionary }
     }

@@ -33,7 +33,7 @@ const CURVES: [(&str, NamedGroup); 4] = [
 pub struct TlsParameters {
     tls12: bool,
     tls13: bool,
-    /// By their IANA code points. Empty: all.
+    /// The allowed cipher suites, by their IANA code points. Empty for all.
     suites: Vec<u16>,
     curves: Vec<u16>,
 }

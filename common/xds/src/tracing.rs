@@ -49,14 +49,14 @@ pub struct Tracing {
 /// Where spans are sent, and under which service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SpanTarget {
-    /// Empty: the proxy's workload.
+    /// The service name of the spans. If it is empty, they get the name of the proxy's workload.
     pub service_name: String,
     /// The metadata of each call.
     pub metadata: Vec<(String, String)>,
 }
 
 impl Tracing {
-    /// `None` if no provider is named.
+    /// Parses the tracing settings. `None` if they name no provider.
     pub(crate) fn compile(mut wire: Wire) -> Result<Option<Self>, XdsError> {
         let Some(provider) = wire.provider.take() else { return Ok(None) };
         let Some(ConfigType::TypedConfig(config)) = provider.config_type else {
@@ -108,7 +108,7 @@ fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, XdsError> {
     let service = wire.grpc_service.take().ok_or(XdsError::Missing("grpc_service"))?;
     let target =
         SpanTarget { service_name: mem::take(&mut wire.service_name), metadata: control_plane_service(service)? };
-    // The proxy has a queue of its own.
+    // `max_cache_size` is ignored, because the proxy has its own queue of spans.
     wire.max_cache_size = None;
     reject_unread_fields(&wire)?;
     Ok(target)

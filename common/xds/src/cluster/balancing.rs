@@ -96,7 +96,7 @@ impl LoadBalancerConfig {
 fn algorithm(wire: &mut Cluster) -> Result<Algorithm, XdsError> {
     match (LbPolicy::try_from(mem::take(&mut wire.lb_policy)), wire.lb_config.take()) {
         (Ok(LbPolicy::RoundRobin), None | Some(LbConfig::RoundRobinLbConfig(_))) => Ok(Algorithm::RoundRobin),
-        // A `CLUSTER_PROVIDED` cluster has the addresses of one host at a time.
+        // `CLUSTER_PROVIDED` is treated as random, because such a cluster has the addresses of only one host at a time.
         (Ok(LbPolicy::Random | LbPolicy::ClusterProvided), None) => Ok(Algorithm::Random),
         (Ok(LbPolicy::LeastRequest), None) => least_request(LeastRequestLbConfig::default()),
         (Ok(LbPolicy::LeastRequest), Some(LbConfig::LeastRequestLbConfig(config))) => least_request(config),

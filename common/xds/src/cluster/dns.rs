@@ -52,7 +52,7 @@ pub enum LookupFamily {
     V4Preferred,
     /// IPv4 only if there is no IPv6 address.
     V6Preferred,
-    /// Both.
+    /// Both IPv4 and IPv6.
     All,
 }
 

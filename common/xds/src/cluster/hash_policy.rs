@@ -20,13 +20,14 @@ pub enum HashPolicy {
     Header(HeaderName),
     /// The request's method.
     Method,
-    /// With the query.
+    /// The path, with the query.
     Path,
-    /// With `attributes`, a client without the cookie gets one. They follow the value in `set-cookie`.
+    /// The value of a cookie. With `attributes`, a client without the cookie gets one, and the attributes follow its
+    /// value in `set-cookie`.
     Cookie {
         /// The cookie's name.
         name: String,
-        /// Such as `; Max-Age=60`.
+        /// The attributes of a new cookie, such as `; Max-Age=60`.
         attributes: Option<String>,
     },
     /// The client's IP address.

@@ -60,7 +60,7 @@ pub enum CheckMethod {
 pub struct HttpCheck {
     /// The request's host.
     pub authority: Authority,
-    /// With the query.
+    /// The request's path, with the query.
     pub path: PathAndQuery,
     /// Further request headers.
     pub headers: HeaderMap,

@@ -26,7 +26,7 @@ pub struct Thresholds {
     pub requests: u32,
     /// Retries in flight.
     pub retries: u32,
-    /// Replaces `retries`.
+    /// A retry budget, which replaces the fixed limit `retries`.
     pub retry_budget: Option<RetryBudget>,
 }
 
@@ -35,7 +35,7 @@ pub struct Thresholds {
 pub struct RetryBudget {
     /// The percentage, from 0 to 100.
     pub percent: f64,
-    /// This many are always allowed.
+    /// This many concurrent retries are always allowed.
     pub min_concurrency: u32,
     /// The requests that began within this time count. `None`: those in flight.
     pub interval: Option<Duration>,
@@ -62,7 +62,7 @@ pub struct OutlierDetection {
     pub max_ejection: Duration,
     /// The maximum percentage of the endpoints that is ejected.
     pub max_ejection_percent: u32,
-    /// One endpoint may be ejected regardless of that percentage.
+    /// Whether one endpoint may be ejected regardless of `max_ejection_percent`.
     pub always_eject_one: bool,
 }
 
@@ -100,7 +100,8 @@ pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection
         100 => Ok(Some(number(count).unwrap_or(5)).filter(|count| *count > 0)),
         _ => Err(XdsError::Unsupported("an enforcing percentage of outlier detection other than 0 and 100".to_owned())),
     };
-    // These are accepted only where they are turned off.
+    // The proxy lacks success rate ejection, and does not uneject after a health check. So these fields are accepted
+    // only if they turn those features off.
     wire.enforcing_success_rate.take_if(|percent| percent.value == 0);
     wire.enforcing_local_origin_success_rate.take_if(|percent| percent.value == 0);
     wire.successful_active_health_check_uneject_host.take_if(|is_on| !is_on.value);

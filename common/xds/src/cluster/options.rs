@@ -43,7 +43,7 @@ pub struct HttpOptions {
     pub protocol: Protocol,
     /// The settings of HTTP/2 connections.
     pub http2: Http2Options,
-    /// `None`: the proxy's default.
+    /// The idle timeout of upstream connections. `None` for the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// Max connection duration: a connection that exceeds it gets no new requests.
     pub max_connection_duration: Option<Duration>,
@@ -51,9 +51,9 @@ pub struct HttpOptions {
     pub requests_per_connection: Option<u32>,
     /// For TLS to the host that a request names: whether that name is sent as SNI.
     pub auto_sni: bool,
-    /// Whether the certificate must have that name.
+    /// Whether the server's certificate must have the host that a request names as a SAN.
     pub auto_san_validation: bool,
-    /// For consistent hashing.
+    /// The part of a request that consistent hashing uses.
     pub hash_policy: Option<Box<HashPolicy>>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
     pub error_statuses: Option<Vec<StatusCode>>,
@@ -95,7 +95,7 @@ pub struct TcpOptions {
 /// The timeouts of a proxied TCP connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TcpTimeouts {
-    /// `None`: that of the listener, else the proxy's default.
+    /// The idle timeout. `None` for that of the listener, or else the proxy's default.
     pub idle: Option<Duration>,
     /// Max connection duration: a connection that exceeds it is closed.
     pub max_connection_duration: Option<Duration>,
@@ -109,7 +109,8 @@ impl HttpOptions {
         #[expect(deprecated, reason = "control planes still send the old form")]
         let requests = cluster.max_requests_per_connection.take().or(common.max_requests_per_connection.take());
         let (protocol, http2) = protocol(wire.upstream_protocol_options.take())?;
-        // In other clusters, requests for several hosts share connections.
+        // Only a dynamic forward proxy supports `auto_sni` and `auto_san_validation`. In other clusters, requests for
+        // several hosts share connections.
         let upstream_http =
             wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::DynamicForwardProxy(_)));
         let mut upstream_http = upstream_http.unwrap_or_default();

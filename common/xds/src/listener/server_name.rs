@@ -39,14 +39,14 @@ pub struct ServerName {
 #[derive(Debug, PartialEq)]
 enum Target {
     RouteTable(Arc<str>),
-    /// With cumulative weights.
+    /// The clusters of a TCP proxy, with cumulative weights.
     Clusters(Vec<(u64, Arc<str>)>),
 }
 
 /// The server names of one listener. The versions of that listener share them.
 #[derive(Debug, Default)]
 pub struct ServerNames {
-    /// Without [`OTHER_NAMES`].
+    /// All server names but [`OTHER_NAMES`].
     by_name: OrdMap<Arc<str>, Arc<ServerName>>,
     other_names: Option<Arc<ServerName>>,
     /// How many of `by_name` and `other_names` need the template for HTTP.
