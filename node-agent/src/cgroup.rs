@@ -16,10 +16,11 @@ const PARENT: &str = "meshstore";
 /// The hierarchies of cgroup v1 in which a proxy has its own cgroup.
 const V1_HIERARCHIES: [&str; 3] = ["memory", "cpu", "pids"];
 const CPU_PERIOD_MICROSECONDS: u64 = 100_000;
-/// Enough for the threads of a proxy and of the processes that it has replaced.
+/// The most threads in a proxy's cgroup. It is enough for the proxy and for the processes that hot restarts have
+/// replaced.
 const THREADS_MAX: u32 = 1_024;
 
-/// One path in all hierarchies.
+/// A cgroup, which has the same path in all hierarchies.
 pub(crate) struct Cgroup {
     mount: PathBuf,
     path: PathBuf,

@@ -37,7 +37,7 @@ pub(crate) struct Context {
     /// The pods that have a proxy, or whose condition still says so.
     pub(crate) with_proxy: TaskTracker,
     pub(crate) uninstalling: CancellationToken,
-    /// Its lock keeps a second agent off the node.
+    /// The agent's state directory. Its lock keeps a second agent off the node.
     state: StateDir,
 }
 
@@ -59,7 +59,7 @@ impl Context {
         })
     }
 
-    /// In PEM. The kubelet updates the file when the CA is rotated.
+    /// Reads the trust bundle, in PEM. The kubelet updates the file when the CA is rotated.
     pub(crate) fn trust_bundle(&self) -> io::Result<Vec<u8>> {
         fs::read(self.settings.identity_dir.join("ca.crt"))
     }

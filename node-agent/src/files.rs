@@ -38,7 +38,8 @@ pub(crate) fn pod_uids() -> io::Result<BTreeSet<String>> {
     Ok(names.filter(|name| pod_dir(name).is_dir() || rules_file(name).exists()).collect())
 }
 
-/// `None` if the file is missing, or if another release has written it in a format that this one does not know.
+/// Reads a JSON file. `None` if it is missing, or if another release has written it in a format that this one does not
+/// know.
 pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }

@@ -81,7 +81,7 @@ async fn supervise(context: &Arc<Context>, mut pods: watch::Receiver<Vec<NodePod
     let mut channels = BTreeMap::new();
     let mut tasks = JoinSet::new();
     pods.changed().await?;
-    // These pods have ended while no agent ran.
+    // A pod that has files on the node, but is no longer listed, has ended while no agent ran.
     for uid in files::pod_uids()? {
         if !pods.borrow().iter().any(|pod| pod.uid == uid) {
             tasks.spawn(pod_task::clean_up(context.clone(), uid));

@@ -39,7 +39,7 @@ impl EarlierConnections {
         Self::load(pod_uid).is_some_and(|earlier| earlier.rules == format!("{rules:?}"))
     }
 
-    /// Records them. Call it right after the rules are installed.
+    /// Records the pod's open connections that bypass the proxy. Call it right after the rules are installed.
     pub(crate) fn record(
         pod_uid: &str,
         network: &PodNetwork,
@@ -78,7 +78,7 @@ impl EarlierConnections {
         Ok(())
     }
 
-    /// Forgets those that have closed. Returns how many are open, inbound and outbound.
+    /// Forgets the recorded connections that have closed. Returns how many are open, inbound and outbound.
     pub(crate) fn refresh(pod_uid: &str, network: &PodNetwork) -> io::Result<[usize; 2]> {
         let Some(mut earlier) = Self::load(pod_uid).filter(|earlier| earlier.counts() != [0, 0]) else {
             return Ok([0, 0]);

@@ -30,19 +30,20 @@ use tracing::{info, warn};
 
 use crate::{context::Context, files, plaintext::EarlierConnections, pod_network::PodNetwork};
 
-/// This bounds the work for a pod that keeps changing a firewall of its own.
+/// The shortest time between two verifications of the rules. It bounds the work for a pod that keeps changing a
+/// firewall of its own.
 const VERIFY_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const VERIFY_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The bit of the multicast group `NFNLGRP_NFTABLES`. Source: `linux/netfilter/nfnetlink.h`.
 const NFTABLES_GROUP: u32 = 1 << 6;
-/// More messages than the buffer of a socket holds.
+/// The most netlink events that are discarded at a time. It is more than the socket's buffer holds.
 const EVENTS_MAX: usize = 4_096;
 
 /// The rules that a namespace should have.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Rules {
     pub(crate) redirect: Redirect,
-    /// `None` for a sidecar.
+    /// The proxy that the agent runs for the pod. `None` if the pod has a sidecar.
     pub(crate) node_proxy: Option<NodeProxy>,
 }
 
@@ -106,7 +107,8 @@ impl PodRules {
         };
         let was_open = were_changed || (is_in_mesh && found.is_empty());
         if was_open {
-            // No rules have this empty listing. So a retry after a failure still knows that the pod was open.
+            // The record is saved with an empty listing, which matches no installed rules. So a retry after a failure
+            // still knows that the pod was unprotected.
             files::save(&file, &record)?;
         } else {
             files::remove(&file)?;
@@ -162,7 +164,8 @@ impl PodRules {
         Ok(())
     }
 
-    /// If the pod `was_open` by mistake, the inbound connections of that time are reset.
+    /// Installs the rules. If the pod `was_open`, because its rules were missing or changed, this also resets the
+    /// inbound connections from that time.
     fn install(&self, Rules { redirect, node_proxy }: &Rules, was_open: bool) -> anyhow::Result<()> {
         let network = &*self.network;
         network.enter(|| redirect.install(&network.resolv_conf, node_proxy.as_ref()))??;

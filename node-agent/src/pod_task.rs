@@ -45,7 +45,8 @@ use crate::{
 const TRANSITION: Duration = Duration::from_secs(15);
 /// If the agent dies while a pod joins, the transition ends after this time.
 const JOINING_MAX: Duration = Duration::from_mins(2);
-/// A pod that leaves stays open, even if no agent finishes the work.
+/// The length of the transition of a pod that leaves the mesh. It is practically endless, so the pod keeps accepting
+/// plaintext even if no agent finishes the work.
 const LEAVING_MAX: Duration = Duration::from_hours(10 * 365 * 24);
 /// When the mesh is uninstalled, open connections get this long after the transition.
 const UNINSTALL_DRAIN: Duration = Duration::from_secs(10);
@@ -158,8 +159,8 @@ impl PodTask {
             && self.proxy.is_some()
             && let Some(rules) = &self.sandbox.rules
         {
-            // The kubelet does the same for a sidecar. If this fails, plaintext callers keep their connections until
-            // the application exits.
+            // The agent calls the proxy's preStop hook, as the kubelet does for a sidecar. If the call fails, plaintext
+            // callers keep their connections until the application exits.
             rules.network.call_status_port(PRE_STOP_PATH).await;
         }
         self.pod = pod;
@@ -330,7 +331,8 @@ impl PodTask {
         Ok(condition(true, "Joined", &message.join(" ")))
     }
 
-    /// `None` once nothing needs the proxy any more.
+    /// Takes the next step of leaving the mesh, and returns the pod's condition. `None` once nothing needs the proxy
+    /// any more.
     async fn leave(&mut self, proxy: &Proxy, rules: &PodRules) -> anyhow::Result<Option<Condition>> {
         if !proxy.has_processes() {
             return Ok(None);

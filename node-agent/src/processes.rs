@@ -24,7 +24,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// `None` if it has exited.
+    /// Opens the process with this PID. `None` if it has exited.
     pub(crate) fn open(pid: Pid) -> Option<Self> {
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         Some(Self { pid, pidfd: pipe::Receiver::from_owned_fd_unchecked(pidfd).ok()? })

@@ -42,7 +42,8 @@ use crate::{
     services,
 };
 
-/// It is shorter than the time for which a running proxy waits for its successor.
+/// How long a new proxy may take to become ready. This is shorter than the time for which a running proxy waits for its
+/// successor.
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,7 +53,7 @@ struct ProcessRecord {
     pid: i32,
     release: PathBuf,
     flags: Vec<String>,
-    /// The counter of the cgroup when the process started.
+    /// The cgroup's count of OOM kills when the process started.
     oom_kills: u64,
 }
 

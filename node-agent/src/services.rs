@@ -29,12 +29,13 @@ use tokio::{
 use crate::{context::Context, files, plaintext::EarlierConnections, pod_network::PodNetwork, server_socket};
 
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
-/// A proxy tries several servers at the same time, and a server that does not respond must not delay the others.
+/// The concurrent requests of one proxy. A proxy tries several servers at the same time, and one that does not respond
+/// must not delay the others.
 const CONCURRENT_REQUESTS_MAX: usize = 8;
 /// The pause after a request, which bounds the rate of a proxy's requests.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// A longer line is split.
+/// The longest line of a proxy's log. A longer line is split.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// Serves the requests of one pod's proxy.
