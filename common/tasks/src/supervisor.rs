@@ -139,7 +139,7 @@ impl TaskGroup {
     }
 
     /// Runs a task whose failure is fatal, and that has work to finish when the group stops. It watches the
-    /// [stop token](Self::stop_token) itself, and is never dropped. The handle yields its output, or `None` after a panic.
+    /// [stop token](Self::stop_token) itself, and is never dropped. The handle yields its output, or `None` on a panic.
     pub fn spawn_graceful<T: Send + 'static>(
         &self,
         name: &'static str,
