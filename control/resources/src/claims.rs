@@ -22,7 +22,7 @@ impl Resource {
         match &self.spec {
             Spec::ServiceEntry(entry) => entry.hosts.iter().cloned().collect(),
             Spec::Gateway(gateway) => gateway.servers.iter().flat_map(Server::host_names).map(str::to_owned).collect(),
-            // A name without a dot is that of a Service.
+            // A host without a dot is the short name of a Service, so it is not claimed.
             Spec::VirtualService(service) if service.gateways.iter().any(|name| name != MESH) => {
                 service.hosts.iter().filter(|host| host.contains('.')).cloned().collect()
             }
@@ -57,7 +57,7 @@ impl Resource {
 }
 
 impl StoredResource {
-    /// Its claim to one of its hosts.
+    /// This resource's claim to `host`. Unless the store has recorded one, the claim is as old as the resource.
     pub fn claim(&self, host: &str) -> Claim {
         self.claims.get(host).cloned().unwrap_or_else(|| {
             let time = if let Creation::Timestamp(time) = self.creation() { Some(time.to_owned()) } else { None };

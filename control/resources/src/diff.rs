@@ -33,7 +33,7 @@ fn compare(field: &str, before: Option<&Value>, after: Option<&Value>, changes: 
         let [old, new] = [before, after].map(|list| list.and_then(Value::as_array).map_or(&[][..], Vec::as_slice));
         compare_lists(field, old, new, changes);
     } else if both().all(|value| value.as_str().is_some_and(|text| text.contains('\n'))) {
-        // An embedded document, such as the MeshConfig.
+        // A multi-line string is an embedded document, such as the MeshConfig, so it is compared line by line.
         let [old, new] = [before, after].map(|text| text.and_then(Value::as_str).unwrap_or_default());
         let [old, new] = [old, new].map(|text| text.lines().map(Value::from).collect::<Vec<_>>());
         compare_lists(field, &old, &new, changes);

@@ -92,7 +92,7 @@ impl Protocol {
 /// The service discovery mode of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
-    /// They are part of the configuration and sent by EDS.
+    /// The endpoints are part of the configuration, and are sent by EDS.
     Static,
     /// By DNS, using all addresses. Envoy's `STRICT_DNS`.
     Dns,

@@ -42,7 +42,7 @@ impl SourceText {
             let text = document.concat();
             if errors.len() < INVALID_DOCUMENTS_MAX
                 && Node::documents(&text).is_err()
-                // The message has the line, too.
+                // Parse again with the original line offset, because the error message quotes the line number.
                 && let Err(error) = Node::documents(&("\n".repeat(lines_before) + &text))
             {
                 errors.push(syntax_error(self, &error));
@@ -108,7 +108,7 @@ pub struct ParsedResource {
     pub resource: Resource,
     /// Where it was parsed.
     pub origin: Origin,
-    /// About fields of the document that the resource lacks, since they have no effect.
+    /// Warnings about fields that the document has, but that were dropped because they have no effect.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -162,10 +162,10 @@ impl Documents {
         parser.found
     }
 
-    /// All errors, if some documents could not be parsed: also those that the others have by themselves. Their
-    /// references would only seem broken.
+    /// All errors to report if some documents could not be parsed: the parse errors, and the validation errors of each
+    /// other resource by itself. References are not checked, since their targets may be in the unparsed documents.
     pub fn all_errors(&self) -> Vec<Diagnostic> {
-        // A resource with an error lacks the fields that could not be parsed.
+        // A partly parsed resource is not validated, because its missing fields would cause misleading errors.
         let incomplete: BTreeSet<_> = self.errors.iter().map(|diagnostic| &diagnostic.resource).collect();
         let complete = self.parsed.iter().filter(|parsed| !incomplete.contains(&parsed.resource.id.to_string()));
         let errors = complete.flat_map(|parsed| {
@@ -220,7 +220,8 @@ impl Parser<'_> {
         if document.value == Value::Null || self.found.errors.len() >= ERRORS_MAX {
             return;
         }
-        // The last value would replace a whole resource, which may be a policy.
+        // A duplicate `kind` or `items` is an error. Keeping only the last value would drop a whole resource, which may
+        // be a policy.
         if let Value::Map(entries) = &document.value
             && let Some(again) =
                 ["kind", "items"].iter().find_map(|key| entries.iter().filter(|entry| entry.key == *key).nth(1))
@@ -280,8 +281,9 @@ impl Parser<'_> {
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut issues);
         let display_name = display_name(kind.name(), &document, self.default_namespace);
         let (mut warnings, mut errors): (Vec<_>, Vec<_>) = issues.into_iter().partition(|issue| issue.is_warning);
-        // Without the value that is dropped, a policy may allow more than its author meant. Our own kinds have no files
-        // that were written for a more lenient parser.
+        // Duplicate keys are errors in security kinds, because a policy without the dropped value may allow more than
+        // its author meant. They are errors in our own kinds too, which have no files written for a more lenient
+        // parser.
         let list = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
         list.extend(duplicates);
         for issue in errors.into_iter().take(ERRORS_MAX) {

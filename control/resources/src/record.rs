@@ -219,7 +219,7 @@ impl Record {
         });
         let is_encrypted_at_rest = key.id().is_some_and(|id| id.kind.is_encrypted_at_rest());
         let content = content.map_err(|error| match error {
-            // The message may quote a value.
+            // The JSON error is hidden for an encrypted kind, because its message may quote a secret value.
             UnreadableResource::Json(_) if is_encrypted_at_rest => UnreadableResource::Confidential,
             other => other,
         });
@@ -249,7 +249,7 @@ impl Record {
 
     /// The [substitute](Self::substitute) of an unreadable resource, with the authority of that resource's author.
     pub fn stored_substitute(&self) -> Option<StoredResource> {
-        // Of resources that conflict, the oldest wins.
+        // The substitute counts as created at the first revision, because the oldest of conflicting resources wins.
         let mut stored = StoredResource::new(self.substitute()?, Revision::FIRST, self.version.modified);
         stored.is_by_editor = self.is_by_editor();
         let written = |name: &str| self.raw_json["metadata"]["annotations"][name].as_str().map(str::to_owned);

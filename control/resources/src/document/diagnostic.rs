@@ -7,7 +7,7 @@ use super::Code;
 pub struct Diagnostic {
     /// The name of the source; empty for a resource that is already stored.
     pub source: String,
-    /// From 1; 0 if unknown.
+    /// The line number, counted from 1; 0 if unknown.
     pub line: u32,
     /// Path inside the resource: `spec.http[0].route[1].weight`.
     pub field: String,

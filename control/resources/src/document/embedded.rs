@@ -9,7 +9,7 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// The memory of one embedded document, about. A large `MeshConfig` takes a hundredth of it.
+/// The limit on the estimated memory of one embedded document. A large `MeshConfig` takes a hundredth of the limit.
 const DECODED_BYTES_MAX: usize = 16 << 20;
 
 /// Parses the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty

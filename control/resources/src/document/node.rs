@@ -17,7 +17,7 @@ const SOURCE_BYTES_MAX: usize = 32 << 20;
 const DOCUMENTS_MAX: usize = 100_000;
 /// Maximum number of keys and values of a source.
 const NODES_MAX: usize = 4_000_000;
-/// The memory of a key or a value, about.
+/// The estimated memory of one key or value, in bytes.
 const NODE_BYTES: usize = 100;
 /// The memory of a document or of a map in a list, about. It is decoded into a struct with all fields, even if it is
 /// empty.

@@ -44,7 +44,7 @@ impl Resource {
         if !placeholders.is_empty() {
             return [placeholders, warnings];
         }
-        // A kind's own error for a field is the more helpful one.
+        // Skip the generic checks if the kind's own validation has failed, since its errors are more helpful.
         if !errors.is_empty() {
             return [errors, warnings];
         }

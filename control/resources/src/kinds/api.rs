@@ -18,9 +18,9 @@ use crate::document::field::message;
 pub const OPERATIONS_MAX: usize = 1_000;
 /// Maximum number of hosts, products and JWT identities.
 const LIST_MAX: usize = 64;
-/// The longest method in IANA's registry has 17 bytes.
+/// The limit on the length of an HTTP method. The longest in IANA's registry has 17 bytes.
 const METHOD_BYTES_MAX: usize = 32;
-/// The name of an operation is a part of keys in the store.
+/// The limit on the length of an operation's name, which becomes a part of keys in the store.
 pub const OPERATION_NAME_BYTES_MAX: usize = 253;
 const DEFAULT_HEADER: &str = "x-api-key";
 
@@ -141,7 +141,7 @@ message! {
 }
 
 impl ApiProduct {
-    /// Its operations, or the one for everything.
+    /// The product's operations. The default is one operation that matches every request.
     pub fn all_operations(&self) -> Vec<ApiOperation> {
         self.operations
             .clone()
@@ -283,12 +283,12 @@ impl ConfigKind for ApiClient {
 }
 
 impl ApiKey {
-    /// `None` if it is invalid.
+    /// The SHA-256 hash of the key. `None` if `sha256` is not a valid hash in hexadecimal.
     pub fn digest(&self) -> Option<[u8; 32]> {
         const_hex::decode_to_array(&self.sha256).ok()
     }
 
-    /// `None` if it never expires, or if the time is invalid.
+    /// When the key expires. `None` if it never does, or if the time is invalid.
     pub fn expiry(&self) -> Option<SystemTime> {
         chrono::DateTime::parse_from_rfc3339(&self.expires).ok().map(Into::into)
     }

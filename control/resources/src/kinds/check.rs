@@ -110,7 +110,8 @@ impl ResourceCheck {
         }
     }
 
-    /// The labels by which a resource selects workloads. A template that leaves them out widens the resource unnoticed.
+    /// Checks the labels of a workload selector. Warns if there are none, because the resource then selects all
+    /// workloads, which a template may cause by accident.
     pub(crate) fn selector(&mut self, field: &str, labels: &BTreeMap<String, String>) {
         self.labels(field, labels);
         if labels.is_empty() {
@@ -327,7 +328,7 @@ impl ResourceCheck {
     }
 
     pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
-        // Istio allows upper case, and Kubernetes does not.
+        // Istio allows upper case in port names, and Kubernetes does not.
         let is_of_istio = self.id.kind.group().ends_with("istio.io");
         if !(is_dns_label(name) || is_of_istio && is_dns_label(&name.to_ascii_lowercase())) {
             self.error(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
@@ -342,7 +343,7 @@ impl ResourceCheck {
         }
     }
 
-    /// The SPIFFE ID of an endpoint. Clients would accept no endpoint if it were anything else.
+    /// Checks the SPIFFE ID that is expected of an endpoint. With a malformed one, clients would accept no endpoint.
     pub(crate) fn spiffe_id(&mut self, field: impl Display, name: &str) {
         if !name.starts_with("spiffe://") {
             let message = format!("{name:?} is not a SPIFFE ID");
@@ -400,7 +401,7 @@ impl AddedBytes {
     }
 }
 
-/// Each text is followed by a separator: `: `, a line break or a comma.
+/// The bytes that `texts` take in headers, each with its separator: `: `, a line break or a comma.
 fn text_bytes<'a>(texts: impl IntoIterator<Item = &'a String>) -> usize {
     texts.into_iter().map(|text| text.len() + 2).sum()
 }

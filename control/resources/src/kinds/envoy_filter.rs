@@ -35,7 +35,7 @@ pub(crate) fn replacements(kind: &str, document: &Node, default_namespace: &str)
         Err(reason) => reason,
     };
     let is_used = |parts: &[&str]| parts.iter().any(|part| has_type(document, part));
-    // The older syntaxes have no type.
+    // Older `EnvoyFilter` syntaxes have no type URL, so Lua is also recognized by the names of its handlers.
     let has_lua = is_used(&[".lua."]) || has_field(document, &|_, text| text.contains("envoy_on_re"));
     let for_lua = format!("for Lua, write a TrafficExtension by hand, because {reason}");
     let others = REPLACEMENTS.iter().filter(|(parts, _)| is_used(parts)).map(|(_, advice)| *advice);

@@ -150,7 +150,7 @@ impl Server {
 }
 
 impl Gateway {
-    /// Whether the proxies of one are certain to be among those of the other.
+    /// Whether one Gateway's selector includes the other's, so that all proxies of one also serve the other.
     pub fn shares_proxies_with(&self, other: &Self) -> bool {
         selects(&self.selector, &other.selector) || selects(&other.selector, &self.selector)
     }

@@ -39,7 +39,7 @@ pub fn www_twin(host: &str) -> Option<String> {
 
 /// The most names in the annotation `server-alias`. A longer list is invalid.
 pub const ALIASES_MAX: usize = 64;
-/// Each path becomes several routes, each with a copy of the Ingress's settings.
+/// Maximum number of paths of an Ingress. Each becomes several routes, each with a copy of the Ingress's settings.
 const PATHS_MAX: usize = 1_024;
 
 message! {

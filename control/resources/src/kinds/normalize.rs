@@ -39,7 +39,8 @@ fn virtual_service(service: &mut VirtualService) {
         let routed = route.route.iter_mut().map(|to| &mut to.destination);
         let mirrored = route.mirrors.iter_mut().map(|to| &mut to.destination).chain([&mut route.mirror]);
         routed.chain(mirrored).flatten().for_each(destination);
-        // Only here Istio accepts `*`, which is no regular expression, as a presence match.
+        // Only in `withoutHeaders` does Istio accept the invalid regex `*`, which there means that the header is
+        // present.
         for value in route.r#match.iter_mut().flat_map(|matched| matched.without_headers.values_mut()) {
             if *value == (StringMatch { regex: Some("*".to_owned()), ..StringMatch::default() }) {
                 *value = StringMatch::default();

@@ -119,7 +119,8 @@ impl OidcClient {
     }
 }
 
-/// `None` unless the URL has TLS or stays on this host, and has neither user information, a query nor a fragment.
+/// Parses a URL that is `https`, or `http` on loopback. `None` for any other, and for one with user information, a
+/// query or a fragment.
 pub fn secure_url(text: &str) -> Option<Uri> {
     let url: Uri = text.parse().ok().filter(|_| !text.contains(['@', '?', '#']))?;
     let host = url.host()?.trim_matches(['[', ']']);

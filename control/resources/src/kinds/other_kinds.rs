@@ -14,7 +14,7 @@ const NOT_NEEDED: &str = "the mesh does not need it";
 /// Why the mesh supports neither a `WasmPlugin` nor a `TrafficExtension` with `wasm`. The text follows a colon.
 pub const NO_WEBASSEMBLY: &str = "the built-in proxy runs no WebAssembly, only the Lua of a TrafficExtension";
 
-/// By API group.
+/// The kinds that the mesh does not store, by API group, each with the reason.
 pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_WORKLOADS),
     Unsupported::ignored("batch", &["CronJob", "Job"], NO_WORKLOADS),
@@ -105,7 +105,7 @@ pub struct UnsupportedKind {
 }
 
 impl UnsupportedKind {
-    /// Those of the supported releases of Istio.
+    /// The unsupported kinds that exist in the supported releases of Istio.
     pub const ALL: &[Self] = &[
         Self { group: "networking.istio.io", name: "EnvoyFilter", plural: "envoyfilters", version: "v1alpha3" },
         Self { group: "networking.istio.io", name: "ProxyConfig", plural: "proxyconfigs", version: "v1beta1" },

@@ -6,7 +6,7 @@
 use super::{Kind, check::ResourceCheck, id::Id, peer_authentication::MatchLabels};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
-/// Istio's limit.
+/// Maximum number of `targetRefs` of a policy. Source: Istio.
 const TARGETS_MAX: usize = 16;
 
 message! {

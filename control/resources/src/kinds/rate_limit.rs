@@ -137,7 +137,7 @@ message! {
 }
 
 impl Rate {
-    /// `None` if it is invalid.
+    /// The token bucket for this rate. `None` if the rate is invalid.
     pub fn bucket(&self) -> Option<rate::Rate> {
         rate::Rate::new(self.requests.into(), rate::Period::parse(self.per?.name())?, self.burst.into())
     }

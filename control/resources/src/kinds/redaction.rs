@@ -106,7 +106,8 @@ fn visit_document(document: &mut Value, visitor: &mut Visitor<'_>) {
     for (name, value) in document.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
         let Value::String(text) = value else { continue };
         let is_secret_snippet = name.ends_with("-snippet") && is_credential(text);
-        // An Ingress or its class may take headers from a ConfigMap. The keys of settings look different.
+        // An Ingress or its class may take headers from a ConfigMap. Keys that look like header names are treated as
+        // such.
         let is_header = name.starts_with(char::is_uppercase) || name.starts_with("x-") || name == "authorization";
         let is_secret = is_secret_snippet || is_header && is_credential(name);
         let redacted = if has_key(text.as_bytes()) || is_secret || text.as_str() == REDACTED {
@@ -158,7 +159,7 @@ fn visit(value: &mut Value, field: &str, visitor: &mut Visitor<'_>) {
     }
 }
 
-/// `None` if the embedded document has no credential.
+/// The embedded YAML document with its credentials redacted. `None` if it has none.
 fn redacted_yaml(text: &str) -> Option<String> {
     let mut settings: Value = serde_saphyr::from_str(text).ok()?;
     let mut has_credential = false;
@@ -174,7 +175,7 @@ pub(super) fn has_private_jwk(text: &str) -> bool {
     redacted_jwks(text).is_some_and(|redacted| redacted != REDACTED)
 }
 
-/// `None` if all keys are public.
+/// The JWKS with the private parts of its keys redacted. `None` if all keys are public.
 fn redacted_jwks(text: &str) -> Option<String> {
     let Ok(mut jwks) = serde_json::from_str::<Value>(text) else { return Some(REDACTED.to_owned()) };
     let mut has_credential = false;
@@ -194,7 +195,7 @@ pub fn jwks_name(url: &str) -> String {
     redacted_url(url).map_or_else(|| url.to_owned(), |redacted| format!("{redacted}#{}", hash()))
 }
 
-/// `None` if the URL has neither user information nor a query.
+/// The URL with its user information and query redacted. `None` if it has neither.
 pub fn redacted_url(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, _)| (rest, format!("?{REDACTED}")));

@@ -316,7 +316,8 @@ pub struct WithheldField {
 pub struct Memo(OnceLock<Box<dyn Any + Send + Sync>>);
 
 impl Memo {
-    /// The value, which starts as its default. All callers must name the same type for one kind of resource.
+    /// The memoized value, which starts as `T::default()`. All callers must name the same type for one kind of
+    /// resource.
     pub fn get<T: Any + Default + Send + Sync>(&self) -> &T {
         let value = self.0.get_or_init(|| Box::new(T::default()));
         value.downcast_ref().expect("each kind of resource has one type of memo")
@@ -346,7 +347,7 @@ impl StoredResource {
         }
     }
 
-    /// The version for the proxies of its own namespace. It has all that any proxy gets.
+    /// The version of this resource for the proxies of its own namespace. Other namespaces may get less, never more.
     pub fn own(&self) -> &Self {
         self.withheld.as_ref().map_or(self, |withheld| &withheld.own)
     }

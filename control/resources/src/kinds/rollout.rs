@@ -18,7 +18,7 @@ pub use state::{Phase, RolloutAction, RolloutState, WrongPhase};
 /// The weights of a rollout without `steps`.
 const WEIGHTS: [u32; 3] = [10, 25, 50];
 const STEP_DURATION: Duration = Duration::from_mins(2);
-/// Traffic is counted in buckets of this length.
+/// The shortest step of a rollout, which is the length of the buckets in which traffic is counted.
 const STEP_DURATION_MIN: Duration = Duration::from_secs(5);
 /// The control plane retains traffic metrics for a few hours.
 const DURATION_MAX: Duration = Duration::from_hours(24);

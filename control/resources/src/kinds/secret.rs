@@ -124,7 +124,7 @@ pub(crate) fn unsupported_type(document: &Node) -> Option<Unsupported> {
         .then_some(Unsupported::ignored("", &[], "the mesh does not use Secrets of this type"))
 }
 
-/// As in Istio, the keys of a Secret count, not its type.
+/// Removes an unsupported `type` from a Secret's document. As in Istio, the keys of a Secret count, not its type.
 pub(crate) fn remove_other_type(document: &mut Node) {
     if has_other_type(document)
         && let Value::Map(entries) = &mut document.value
@@ -183,7 +183,8 @@ impl ConfigKind for Secret {
         let unpaired =
             incomplete_pairs.flat_map(<[_; 2]>::from).find(|name| self.get(name).is_some_and(|text| is_pem(&text)));
         if let Some(name) = unpaired {
-            // An application's Secret may have a private key, too. Kubernetes requires both only for this type.
+            // An application's Secret may have a private key alone. Kubernetes requires both a certificate and a key
+            // only for the type `kubernetes.io/tls`.
             let report = if self.r#type == SecretType::Tls { ResourceCheck::error } else { ResourceCheck::warn };
             let message = "a certificate and its private key belong together, so no proxy gets this";
             report(check, self.field(name), message, "add the other one");
@@ -234,7 +235,7 @@ impl Secret {
     pub(super) fn assume_redacted_values_are_pem(&mut self) {
         let all = self.data.iter().chain(&self.string_data);
         let redacted: Vec<_> = all.filter(|(_, value)| value.is_redacted()).map(|(name, _)| name.clone()).collect();
-        // Many applications have a `key` of their own.
+        // An entry named `key` counts as a private key only beside `cert`, since many applications use that name.
         let has_cert = self.data.contains_key("cert") || self.string_data.contains_key("cert");
         for name in redacted {
             self.data.remove(&name);

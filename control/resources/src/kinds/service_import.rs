@@ -15,9 +15,9 @@ use super::{
 };
 use crate::document::field::message;
 
-/// Each port adds a cluster to every client proxy.
+/// Maximum number of ports of an import. Each adds a cluster to every client proxy.
 const PORTS_MAX: usize = 64;
-/// Each instance adds endpoints to every client proxy.
+/// Maximum number of instances of an import. Each adds endpoints to every client proxy.
 pub const INSTANCES_MAX: usize = 500;
 /// `REGION/ZONE/SUBZONE`, each as long as the value of a label.
 const LOCALITY_BYTES_MAX: usize = 3 * 64;

@@ -188,7 +188,8 @@ impl IngressListener {
 }
 
 impl EgressListener {
-    /// The port of its hosts that it imports; `None` for all. The port of an HTTP proxy is not one of its hosts.
+    /// The only service port that this egress listener imports; `None` for all. An HTTP proxy listener imports all
+    /// ports.
     pub fn only_port(&self) -> Option<u16> {
         self.port.as_ref().filter(|port| !port.is_http_proxy())?.number()
     }

@@ -50,7 +50,7 @@ message! {
 }
 
 impl SingleSignOn {
-    /// The name of the only one.
+    /// The ID of the mesh's only `SingleSignOn`.
     pub fn id() -> Id {
         Id::new(Kind::SingleSignOn, "", NAME)
     }

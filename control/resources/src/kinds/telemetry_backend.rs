@@ -224,7 +224,7 @@ impl ConfigKind for TelemetryBackend {
 }
 
 impl Webhook {
-    /// No message has the URL, which is a credential.
+    /// Validates the backend. No error message quotes the URL, which is a credential.
     fn validate(&self, check: &mut ResourceCheck) {
         match &self.url {
             url if url.is_some() != self.url_secret_name.is_empty() => {

@@ -108,7 +108,7 @@ impl ConfigKind for WorkloadEntry {
 
     fn validate(&self, check: &mut ResourceCheck) {
         check_workload(check, "spec", self, true);
-        // Members register in the system namespace, and proxies do resolve their names.
+        // The system namespace gets no warning: cluster members register there, and proxies do resolve their DNS names.
         if !self.has_ip() && is_dns_name(&self.address) && check.id().namespace != types::SYSTEM_NAMESPACE {
             let message = "only a ServiceEntry with resolution DNS uses a workload whose address is a name";
             check.warn("spec.address", message, "for a Service, write the IP address");

@@ -58,7 +58,7 @@ impl Record {
                 let spec = json!({"egress": [{"hosts": ["~/*"]}], "outboundTrafficPolicy": {"mode": "REGISTRY_ONLY"}});
                 (kind, &["workloadSelector"], spec)
             }
-            // Its hosts would need no API key.
+            // If an `ApiProduct` were dropped, its hosts would need no API key.
             Some(kind @ Kind::ApiProduct) => (kind, &["hosts"], json!({"operations": []})),
             Some(kind @ Kind::VirtualService) => (
                 kind,
@@ -83,7 +83,7 @@ impl Record {
             }
             _ => return None,
         };
-        // Nothing says which hosts it was for.
+        // Without a readable `spec`, the resource's hosts are unknown, so no substitute can cover them.
         if !is_policy && kind != Kind::Sidecar && !self.raw_json["spec"].is_object() {
             return None;
         }

@@ -55,7 +55,7 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
             for (name, hosts) in [("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)] {
                 impossible_values(AUTHORITY, hosts, &format!("{field}.{name}"), check);
             }
-            // A host that these lists fail to match is allowed.
+            // Check the list in which a failure to match lets a request through: `hosts` of a DENY, else `notHosts`.
             let (name, hosts) = match policy.action {
                 Action::Deny => ("hosts", &operation.hosts),
                 _ => ("notHosts", &operation.not_hosts),
@@ -73,7 +73,7 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
 
 /// Warns of the values that the attribute `key` never has.
 fn impossible_values(key: &str, values: &[String], field: &str, check: &mut ResourceCheck) {
-    // An empty value is an error already.
+    // Empty values need no warning, because validation rejects them.
     for (position, value) in values.iter().enumerate().filter(|(_, value)| !value.is_empty()) {
         let (message, suggestion) = match key {
             "source.principal" if !may_be_principal(value) => (
@@ -141,7 +141,7 @@ fn methods_and_paths(operation: &Operation, field: &str, check: &mut ResourceChe
     }
 }
 
-/// Only at one end is `*` a wildcard.
+/// Whether `pattern` has a `*` that is matched literally. Only one `*`, at the start or the end, is a wildcard.
 fn has_inner_wildcard(pattern: &str) -> bool {
     pattern.strip_prefix('*').or(pattern.strip_suffix('*')).unwrap_or(pattern).contains('*')
 }

@@ -204,7 +204,7 @@ impl MeshConfig {
     /// Ignored settings.
     pub(crate) const UNSUPPORTED: &'static [Unsupported] = SETTINGS;
 
-    /// `unused`: fields that are not supported.
+    /// Validates the mesh-wide settings. `unused` lists the fields that are set but not supported.
     pub(super) fn validate(&self, unused: &[String], check: &mut ResourceCheck) {
         provider::validate(&self.extension_providers, unused, check);
         telemetry::validate_settings(self, check);
@@ -275,8 +275,8 @@ impl MeshConfig {
     pub fn trust_domains(&self, own: &TrustDomain) -> Vec<String> {
         let mut all: Vec<_> =
             std::iter::once(own.to_string()).chain(self.trust_domain_aliases.iter().cloned()).collect();
-        // In a policy, this name means the mesh's own trust domain. A `DENY` has to match the workloads that really
-        // have it, too.
+        // In a policy, `cluster.local` means the mesh's own trust domain. If an external CA issues for `cluster.local`,
+        // a `DENY` has to match that CA's workloads, too.
         let default = DEFAULT_TRUST_DOMAIN.to_owned();
         if !all.contains(&default) && self.ca_certificates.iter().any(|ca| ca.trust_domains.contains(&default)) {
             all.push(default);

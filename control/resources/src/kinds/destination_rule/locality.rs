@@ -14,7 +14,7 @@ use crate::{
 
 type Labels = BTreeMap<String, String>;
 
-/// Envoy accepts 128 priorities, and each label makes up to five.
+/// Maximum number of labels in `failoverPriority`. Envoy accepts 128 priorities, and each label adds up to five.
 const PRIORITY_LABELS_MAX: usize = 20;
 
 message! {

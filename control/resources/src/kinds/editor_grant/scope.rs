@@ -39,7 +39,7 @@ pub struct EditorScope {
 }
 
 impl EditorScope {
-    /// `grants`: those of the editor, each with its namespace.
+    /// Combines an editor's `grants`, each given with its namespace, into what the editor may change.
     pub fn new<'a>(grants: impl Iterator<Item = (&'a str, &'a EditorGrant)>, domain: &ClusterDomain) -> Self {
         let mut scope =
             Self { namespaces: BTreeSet::new(), hosts: Vec::new(), hostnames: Vec::new(), domain: domain.clone() };

@@ -128,7 +128,8 @@ fn convert_insertion(insertion: Insertion, index: i64, scope: &TrafficExtension)
         }
         _ => return Err(format!("has the unknown context {context:?}")),
     };
-    // Of several patches with the same neighbour, the last one ends up next to it.
+    // If several patches insert before the same filter, Istio puts the last patch next to it. The priorities keep that
+    // order.
     let (phase, priority) = match (&*operation, &*neighbour) {
         ("INSERT_BEFORE", "envoy.filters.http.router" | "envoy.router") => (ExecutionPhase::Unspecified, -index),
         ("INSERT_BEFORE", JWT_AUTHN) => (ExecutionPhase::Authn, -index),

@@ -288,7 +288,7 @@ impl ServerTlsSettings {
         check.error(format_args!("{field}.maxProtocolVersion"), message, "remove it");
     }
 
-    /// Istio accepts settings that the mode has no use for.
+    /// Warns of settings that the TLS mode does not use. They are not errors, because Istio accepts them.
     fn warn_of_unused(&self, check: &mut ResourceCheck, field: &str) {
         let is_mutual = self.verifies_clients();
         let is_istio_mutual = self.mode == TlsMode::IstioMutual;

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::kinds::{Kind, check::ResourceCheck};
 
-/// The specification's limit.
+/// The largest weight of a backend. Source: the Gateway API's specification.
 const WEIGHT_MAX: u32 = 1_000_000;
 
 /// A backend of any kind of rule, or of a mirror.

@@ -222,7 +222,7 @@ fn validate_listeners(check: &mut ResourceCheck, listeners: &[ListenerSpec]) {
 }
 
 impl ListenerSpec {
-    /// `None` if proxies do not serve it.
+    /// The listener's protocol. `None` if proxies do not support it.
     pub fn protocol(&self) -> Option<ListenerProtocol> {
         match self.protocol.as_str() {
             "HTTP" => Some(ListenerProtocol::Http),

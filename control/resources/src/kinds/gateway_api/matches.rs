@@ -9,7 +9,7 @@ use crate::{
 };
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
-/// The specification's limit.
+/// The longest path in a match. Source: the Gateway API's specification.
 const PATH_BYTES_MAX: usize = 1024;
 
 message! {

@@ -57,7 +57,7 @@ pub struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// `None` if the mesh does not have the kind.
+    /// The ID of the referenced resource. `None` if the mesh does not have its kind.
     pub fn id(self) -> Option<Id> {
         Some(Id::new(Kind::of_name(self.group, self.kind)?, self.namespace, self.name))
     }

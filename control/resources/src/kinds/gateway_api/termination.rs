@@ -103,7 +103,7 @@ enumeration! {
 }
 
 impl ListenerTls {
-    /// `None` if Istio's option has an unknown value.
+    /// The TLS mode that Istio's listener option selects, `SIMPLE` by default. `None` for an unknown value.
     pub fn istio_mode(&self) -> Option<TlsMode> {
         match self.options.get(MODE_OPTION).map(String::as_str) {
             None | Some("SIMPLE") => Some(TlsMode::Simple),

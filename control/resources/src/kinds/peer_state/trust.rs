@@ -141,7 +141,7 @@ impl PeerState {
         TrustBundle::from_pem(self.roots.as_bytes()).is_ok_and(|bundle| bundle.trust_domain().as_str() == trust_domain)
     }
 
-    /// Takes the step for a bundle that has arrived at `now`, in Unix seconds.
+    /// Updates the peer's state with a trust bundle that has arrived at `now`, in Unix seconds.
     ///
     /// # Errors
     /// The bundle was invalid already, or it is a [`Rollback`]. The peer is suspended then, and nothing else changes.

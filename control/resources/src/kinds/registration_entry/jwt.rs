@@ -105,7 +105,7 @@ impl JwtAttestation {
                 }
                 _ => false,
             };
-            // Google signs tokens for accounts whose owner has not proven the address. Cognito says so by a string.
+            // Google also signs tokens for unverified email addresses. Cognito sends `email_verified` as a string.
             let verified = &claims["email_verified"];
             let is_unverified = pointer == "/email" && (*verified == false || *verified == "false");
             (!is_equal || is_unverified)

@@ -57,7 +57,8 @@ pub(super) fn virtual_service(check: &mut ResourceCheck, service: &VirtualServic
     for (index, route) in service.http.iter().enumerate() {
         let field = format!("spec.http[{index}]");
         http_route(check, &field, route);
-        // A delegate inherits settings, and either resource can change without the other.
+        // A delegate inherits the root route's headers, and either resource can change alone. So each of the two gets
+        // half of the limit on added header bytes.
         let shares = if service.is_delegate() || route.delegate.is_some() { 2 } else { 1 };
         check.added_bytes(field, added_bytes(route), ADDED_BYTES_MAX / shares);
     }
@@ -170,7 +171,7 @@ fn action(check: &mut ResourceCheck, field: &str, route: &HttpRoute) {
         for (name, _) in misplaced.iter().filter(|(_, set)| *set) {
             check.error(format_args!("{field}.{name}"), format!("{name} works only together with route"), "remove it");
         }
-        // Istio accepts these.
+        // Istio accepts these fields without `route`, so they cause only a warning.
         let unused = [
             ("timeout", route.timeout.is_some()),
             ("retries", route.retries.is_some()),
@@ -285,7 +286,7 @@ fn invalid_namespace(name: &str) -> Option<String> {
     (!is_valid).then(|| format!("{name:?} is not the name of a namespace, and this field takes no wildcard"))
 }
 
-/// Istio rejects such a name only in `http` routes.
+/// Warns of a `sourceNamespace` that can never match. Istio rejects such a name only in `http` routes.
 fn warn_of_namespace(check: &mut ResourceCheck, field: &str, name: &str) {
     if let Some(message) = invalid_namespace(name) {
         check.warn(format_args!("{field}.sourceNamespace"), message, ONE_MATCH_EACH);

@@ -40,7 +40,7 @@ impl MeshConfig {
         self.by_trust_domain(own).filter_map(|(trust_domain, ca)| ca.bundle(&trust_domain)?.ok()).collect()
     }
 
-    /// Their trust domains, except for `own`.
+    /// The trust domains of the CAs outside the mesh, except for `own`.
     pub fn external_trust_domains(&self, own: &TrustDomain) -> BTreeSet<String> {
         self.by_trust_domain(own).map(|(trust_domain, _)| trust_domain).filter(|other| other != own.as_str()).collect()
     }

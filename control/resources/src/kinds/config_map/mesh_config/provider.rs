@@ -270,7 +270,7 @@ pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mu
     check.port(format_args!("{field}.port"), port);
 }
 
-/// `unused`: fields that are not supported, such as providers for other purposes.
+/// Validates `extensionProviders`. `unused` lists the unsupported fields, such as providers for other purposes.
 pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check: &mut ResourceCheck) {
     for (index, provider) in providers.iter().enumerate() {
         let field = format!("data.{MESH}.extensionProviders[{index}]");
@@ -375,7 +375,7 @@ fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut ResourceC
             header_pattern(format_args!("{field}.{name}[{index}]"), header, check);
         }
     }
-    // Istio accepts such a header, and both meshes may read the same MeshConfig. So this is no error.
+    // A header that controls forwarding is only a warning, because Istio accepts it and may read the same MeshConfig.
     for header in http.headers_to_upstream_on_allow.iter().filter(|header| types::names::is_control_header(header)) {
         let message = format!("{header} controls the forwarding of a request, so it is not copied");
         check.warn(format_args!("{field}.headersToUpstreamOnAllow"), message, "remove it");
