@@ -24,7 +24,7 @@ const LIFETIME_SECONDS: u32 = 45;
 /// The MAC key of the external account, in base64url.
 const MAC_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
 
-/// Each of these would deny the challenges of `shop.example.com`.
+/// Policies that would each deny the ACME challenges of `shop.example.com`, if challenges were not exempt.
 const DENY_POLICIES: &str = "
 {apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: shop}, spec: {hosts: [shop.example.com]}}
 ---
@@ -34,14 +34,14 @@ const DENY_POLICIES: &str = "
 
 /// A running Pebble.
 struct Pebble {
-    /// The `AcmeIssuer` for it, and the Secret of its external account.
+    /// The `AcmeIssuer` for this Pebble, and the Secret of its external account.
     issuer: String,
-    /// Trusts the certificates that it issues.
+    /// A TLS client configuration that trusts the certificates that Pebble issues.
     client: Arc<ClientConfig>,
 }
 
 impl Pebble {
-    /// It validates every host at `http`.
+    /// Starts Pebble, which sends the HTTP-01 challenges of every host to the address `http`.
     async fn start(mesh: &mut Mesh, http: SocketAddr) -> Self {
         let [api, management, dns, dns_management] = std::array::from_fn(|_| free_port());
         let self_signed = rcgen::generate_simple_self_signed([api.ip().to_string()]).unwrap();
@@ -195,7 +195,7 @@ async fn all_instances_get_one_certificate_and_failures_block_no_other() {
     // The same Secret gets a certificate for the new host, too.
     mesh.apply_text("gateway.yaml", &gateway("shop.example.com, www.example.com")).await;
     pebble.served(https, "www.example.com", &first).await;
-    // The change of the Gateway has not reset the backoff of the other two.
+    // The change of the Gateway has not reset the backoff of the two certificates that failed.
     assert_eq!(mesh.server_log().matches("cannot get an ACME certificate").count(), 2);
 
     // A host that fails validation does not hide when the current certificate expires.

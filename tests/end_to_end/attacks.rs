@@ -34,7 +34,7 @@ const GROWTH_MAX_BYTES: u64 = 256 << 20;
 /// A message of the mesh API can be this long.
 const APPLY_BYTES: usize = 32 << 20;
 
-/// Regression test: 80 such requests took 2.5 GB.
+/// Regression test: the bodies of 80 unauthenticated requests took 2.5 GB of the server's memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_body_is_read_before_authentication() {
     let mesh = Mesh::start(&[]).await;
@@ -71,14 +71,14 @@ async fn a_flood_of_control_frames_closes_a_connection_to_the_control_plane_port
         let (mut reader, mut writer) = tokio::io::split(Caller::tls_socket(mesh.address(), &mesh.trust_bundle()).await);
         let reading = tokio::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await });
         writer.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &SETTINGS[..]].concat()).await.unwrap();
-        // More than the socket buffers hold.
+        // The flood is larger than the socket buffers, so the write fails once the server closes the connection.
         assert!(writer.write_all(&frame.repeat(2 << 20)).await.is_err());
         reading.abort();
     }
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }
 
-/// Regression test: 250 such requests held 1 GB.
+/// Regression test: 250 unfinished requests held 1 GB of the server's memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_of_clients_are_bounded() {
     let server = Server::start().await;
@@ -111,7 +111,7 @@ async fn idle_unauthenticated_clients_do_not_lock_out_the_administrator() {
     eventually("the oldest are closed", closed).await;
 }
 
-/// Regression test: the stream stayed open.
+/// Regression test: a stream stayed open after its client certificate had expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_is_closed_when_its_certificate_expires() {
     const LIFETIME: Duration = Duration::from_secs(3);

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt};
 
 use harness::{Mesh, eventually};
 
-/// Prints the root first.
+/// A script that signs a certificate as an external PKI would. It prints the root certificate first.
 const SIGN: &str = r#"#!/bin/sh -e
 cd "$(dirname "$0")"
 [ -e unsealed ] || { echo 'the PKI is sealed' >&2; exit 1; }

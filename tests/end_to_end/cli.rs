@@ -31,10 +31,10 @@ struct CommandOutput {
     code: i32,
 }
 
-/// What must be equal.
+/// Which parts of the results of the two CLIs must be equal.
 #[derive(Clone, Copy, PartialEq)]
 enum Comparison {
-    /// Everything.
+    /// The output and the exit code.
     All,
     /// Only the exit code: errors in the command line have different messages.
     Code,
@@ -386,7 +386,7 @@ impl RunningCommand {
 
 impl Drop for RunningCommand {
     fn drop(&mut self) {
-        // Both fail only if the process has exited already.
+        // `kill` and `wait` fail only if the process has exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

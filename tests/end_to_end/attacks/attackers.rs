@@ -21,7 +21,7 @@ use tokio::{
 };
 
 const STREAMS: u32 = 1_024;
-/// More than a proxy under attack can have.
+/// The backend's connection limit, which is more than a proxy under attack can open.
 const BACKEND_CONNECTIONS_MAX: usize = 8_192;
 
 // The type and the flags of HTTP/2 frames.
@@ -41,7 +41,7 @@ const NEWEST_ENTRY: u8 = 0xbe;
 pub(crate) enum Flood {
     /// HTTP/2: 1,024 POSTs on each connection, and no body. Each request names one HPACK entry of 3.9 KB 14 times.
     Cookies,
-    /// HTTP/2: the same with small headers. Each request takes an upstream connection.
+    /// HTTP/2: like `Cookies`, but with small headers. Each request takes an upstream connection.
     Streams,
     /// HTTP/2: 100 POSTs on each connection, each with a head of 16 KB.
     LargeHeads,

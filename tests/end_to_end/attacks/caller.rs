@@ -20,7 +20,7 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 pub(crate) struct Caller {
     requests: SendRequest<Bytes>,
-    /// Dropping a stream would reset it.
+    /// The unfinished streams. They are kept because dropping a stream would reset it.
     open: Vec<SendStream<Bytes>>,
     connection: JoinHandle<Result<(), h2::Error>>,
     /// Bytes that the server let it send.
@@ -32,7 +32,7 @@ impl Caller {
         Self::over(TcpStream::connect(address).await.expect("connected")).await
     }
 
-    /// By TLS, without a certificate. `roots`: the mesh's trust bundle.
+    /// Connects by TLS, without a client certificate. `roots` is the mesh's trust bundle.
     pub(crate) async fn tls(address: SocketAddr, roots: &Path) -> Self {
         Self::over(Self::tls_socket(address, roots).await).await
     }

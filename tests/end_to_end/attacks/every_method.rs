@@ -91,7 +91,7 @@ async fn attack_all_methods(role: Role) {
             continue;
         }
         for is_large in [false, true] {
-            // Otherwise the allocator would still have the memory of the last flood.
+            // Restart the server, so that its allocator does not still hold the memory of the last flood.
             mesh.restart_server().await;
             let writes = AbortOnDropHandle::new(tokio::spawn(keep_writing(writer(&mesh).await)));
             for port in &open {
@@ -177,7 +177,7 @@ async fn credentials_of(mesh: &Mesh, role: Role) -> Credentials {
     with_svid(mesh, Some(svid))
 }
 
-/// Those of all `.proto` files of the repository, also the internal ones.
+/// The descriptors of all `.proto` files of the repository, including the internal ones.
 fn descriptors() -> DescriptorPool {
     let file = tempfile::NamedTempFile::new().unwrap();
     let script = "protoc --include_imports --descriptor_set_out \"$0\" $(find etcd istio meshstore -name '*.proto')";

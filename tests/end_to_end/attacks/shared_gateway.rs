@@ -57,7 +57,7 @@ async fn a_silent_backend_takes_only_the_share_of_its_namespace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_that_wait_for_their_provider_keep_no_jwks() {
-    // A provider gets no more logins at once.
+    // The most logins that a gateway has in progress with one OIDC provider.
     const LOGINS: usize = 16;
     let mut shared = SharedGateway::start().await;
     let (counter, mut hanging) = watch::channel(0);

@@ -168,7 +168,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
     assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
 }
 
-/// Regression test: these 4 MB took a gigabyte.
+/// Regression test: decoding a 4 MB message of empty items took a gigabyte.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_of_empty_items_is_not_decoded() {
     let mesh = Mesh::start(&["noisy"]).await;

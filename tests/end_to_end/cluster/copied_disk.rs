@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use client::{Get, Put};
 use harness::{Cluster, eventually};
 
-/// `cp -a`.
+/// Copies a directory, as `cp -a` does.
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

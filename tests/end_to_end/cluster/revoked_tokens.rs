@@ -19,7 +19,7 @@ async fn join_by_token(cluster: &Cluster, token: &str) -> String {
     cluster.run(&[&args[..], &more].concat()).await.unwrap_err()
 }
 
-/// Tries to use both, which must fail.
+/// Checks that the revoked join command `line` and the revoked join token `token` are both rejected.
 async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
     let rejection = cluster.join_as(line, &cluster.new_member("c")).await.unwrap_err();
     assert!(rejection.contains("no such join token") && rejection.contains("cluster add"), "{rejection}");
@@ -78,7 +78,7 @@ async fn no_token_works_after_a_restore_or_a_forced_new_cluster() {
     cluster.member_mut(0).data = restored.into();
     cluster.start(0).await;
     cluster.wait_for_voters(1).await;
-    // New ones work. This also waits until the control plane port is open.
+    // New member tokens can be created. The command also waits until the control plane port is open.
     cluster.join_command(&["add", "d"]).await.unwrap();
     assert_revoked(&cluster, &line, &token).await;
 }

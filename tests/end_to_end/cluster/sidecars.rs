@@ -212,7 +212,8 @@ async fn no_request_fails_when_a_member_dies_or_a_sidecar_stops() {
     mesh.has_entries(0).await;
 }
 
-/// Its proxies take longer to detect that than a registration's TTL, so the other members renew the registrations.
+/// The proxies of a hanging member take longer than a registration's TTL to detect the hang. So the other members must
+/// renew their registrations.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_registration_expires_when_a_member_hangs() {
     let mut mesh = Mesh::start().await;

@@ -234,7 +234,7 @@ impl Generator<'_> {
         if self.below(5) < 4 { 0 } else { self.rng.random_range(-1..=self.state.revision + 2) }
     }
 
-    /// At the current revision.
+    /// A range request at the current revision.
     fn range(&mut self) -> pb::RangeRequest {
         let key = self.key();
         pb::RangeRequest {

@@ -39,7 +39,7 @@ pub(crate) enum Reply {
     LeaseKeepAlive(pb::LeaseKeepAliveResponse),
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
-    /// As text.
+    /// The response to a call of the `Auth` service, as text.
     AuthOp(String),
     /// Responses on the watch stream are compared separately.
     Watched,
@@ -110,13 +110,13 @@ pub(crate) struct TestServer {
 }
 
 impl TestServer {
-    /// Ours.
+    /// Starts a meshstore server.
     pub(crate) async fn meshstore() -> Self {
         let mesh = free_port().to_string();
         Self::start(meshstore(), &["server", "--listen-mesh-addr", &mesh], false).await
     }
 
-    /// etcd itself.
+    /// Starts a real etcd.
     pub(crate) async fn etcd(program: &str) -> Self {
         let peer = format!("http://{}", free_port());
         let flags = ["--log-level", "warn", "--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer];

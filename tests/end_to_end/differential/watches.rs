@@ -56,7 +56,7 @@ pub(crate) struct Watches {
     progress: i64,
     /// The server keeps a compacted watch until the client cancels it, and sends no progress notification until then.
     keeps_compacted: bool,
-    /// Such a watch, until it is cancelled.
+    /// The ID of a compacted watch that the server keeps until the client cancels it.
     pending_cancel: Option<i64>,
 }
 

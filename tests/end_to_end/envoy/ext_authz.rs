@@ -163,10 +163,10 @@ const VARYING: [&str; 8] = [
     "x-request-id",
     // Envoy sends a hash of the caller's certificate as well.
     "x-forwarded-client-cert",
-    // Envoy adds them to its own calls.
+    // Envoy adds the following headers to its own check requests.
     "x-envoy-internal",
     "x-envoy-expected-rq-timeout-ms",
-    // Ours strips it, since only proxies read it.
+    // Our proxy strips this header, since only proxies read it.
     "x-envoy-peer-metadata",
     "x-envoy-peer-metadata-id",
     "x-b3-sampled",

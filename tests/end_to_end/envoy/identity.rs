@@ -12,7 +12,7 @@ use types::SpiffeId;
 /// Identity of the control plane.
 pub(super) const SERVER: &str = "spiffe://cluster.local/ns/meshstore-system/sa/server";
 
-/// PEM-encoded.
+/// An X.509-SVID with its key and roots, in PEM.
 pub(crate) struct Svid {
     /// The certificate chain, leaf first, without the root.
     pub(crate) chain: String,

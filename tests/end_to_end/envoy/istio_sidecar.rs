@@ -110,7 +110,7 @@ async fn start_mesh() -> Mesh {
         cacerts(&mesh, name).await;
     }
     mesh.command("identity", &["rotate", "--cacerts", &mesh.path("own"), "--follow=0"]).await.unwrap();
-    // It fails if the mesh was faster.
+    // The activation fails if the mesh has already activated the new CA by itself.
     let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
     mesh.command("identity", &["rotate", "--remove-now"]).await.unwrap();
     mesh
@@ -203,7 +203,7 @@ spec: {{rules: [{{from: [{{source: {{principals: [{principal}]}}}}]}}]}}",
     for (address, expected) in forged.into_iter().zip([Some(503), Some(503), None, None]) {
         assert_eq!(status(address).await, expected);
     }
-    // This closes the pooled connections, too.
+    // Removing the external CA from the MeshConfig also closes the pooled connections.
     set_mesh_config(&mesh, &json!({})).await;
     wait_for(&calls, false).await;
 }

@@ -86,7 +86,7 @@ impl Backends {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        // The comparison says what is missing.
+        // A timeout is ignored here, because the later comparison reports which requests are missing.
         let _ = tokio::time::timeout(WAIT_MAX, complete).await;
         sorted()
     }
@@ -121,7 +121,7 @@ async fn handle_connection(
     connection_info: ConnectionInfo,
 ) {
     let service = service_fn(move |request| respond(name, request, request_log.clone(), connection_info.clone()));
-    // Fails where a request's `x-do` says so.
+    // Errors are ignored, because a request's `x-do` header can make the connection fail on purpose.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }

@@ -58,7 +58,7 @@ pub(super) struct Expected {
 pub(super) fn headers(all: &HeaderMap) -> BTreeMap<String, String> {
     let mut headers = BTreeMap::<String, String>::new();
     for (name, value) in all.iter().filter(|(name, _)| !IGNORED.contains(&name.as_str())) {
-        // Only our CORS filter adds it.
+        // `Vary: Origin` is not compared, because our CORS filter adds it and Envoy's does not.
         if name == "vary" && value == "Origin" {
             continue;
         }
@@ -105,7 +105,7 @@ impl Expected {
 }
 
 impl Outcome {
-    /// Adds one request's. It was sent to `port`, which is another one for each proxy. Headers get `PORT` in its place.
+    /// Records the outcome of one request. Its `port` differs for each proxy, so headers get `PORT` in its place.
     pub(super) fn add(
         &mut self,
         mut response: Result<ObservedResponse, String>,

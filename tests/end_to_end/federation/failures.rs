@@ -100,7 +100,7 @@ async fn manifests_peer_two_clusters_and_their_status_names_the_step_that_fails(
     west.expect_response("reviews.default.svc.clusterset.local", "east").await;
 }
 
-/// The services also need more than one update.
+/// The peer exports so many services that they also take more than one update to send.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
     let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
@@ -114,7 +114,7 @@ async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
     east.apply(&(0..25).map(exported).collect::<String>()).await;
     east.federate(&west).await;
     west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-service-items-max")).await;
-    // Each has one port, with the subset of all its endpoints.
+    // Each imported service has one port, with the subset of all its endpoints.
     assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 22);
 }
 

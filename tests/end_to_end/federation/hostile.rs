@@ -39,7 +39,7 @@ use super::cluster::Cluster;
 use crate::envoy::envoy_binary;
 
 const TRUST_DOMAIN: &str = "hostile.example";
-/// Where its server listens, on the host of the cluster that it attacks.
+/// The port of the hostile peer's server, which listens on the host of the cluster that it attacks.
 const PORT: u16 = 15999;
 
 /// The CA of a peer that signs any identity.

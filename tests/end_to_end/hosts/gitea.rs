@@ -15,7 +15,7 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 const EDGE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 4);
 const APP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
 const DATA: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 6);
-/// Has the users and the OIDC provider.
+/// The host outside the mesh, with the users and the OIDC provider.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 9);
 
 /// The directory of the programs of Postgres.

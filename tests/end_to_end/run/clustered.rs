@@ -28,7 +28,7 @@ fn as_shop(command: &str) -> String {
     format!("meshstore run --service shop -- {command}")
 }
 
-/// Its members find each other by their instance names.
+/// The etcd members find each other by their instance names.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_elects_another_leader() {
     let Some(mut hosts) = three_hosts("kv").await else { return };
@@ -134,7 +134,7 @@ async fn postgresql_fails_over_to_its_streaming_replica() {
     hosts[2].start("db", &postgres(2));
     hosts[0].expect(&sql("db-1.db", "select client_addr, state from pg_stat_replication"), "10.0.0.3|streaming").await;
 
-    // Its default for SIGTERM waits for all clients.
+    // Stop PostgreSQL by `pg_ctl`, because on SIGTERM it would wait for all clients.
     hosts[1].run(&format!("{programs}/pg_ctl stop -D db -m immediate")).await.unwrap();
     hosts[2].run(&format!("{programs}/pg_ctl promote -D db")).await.unwrap();
     hosts[0].expect(&sql("db", "update t set n = 8 returning *"), "8").await;
@@ -158,7 +158,7 @@ next(line for line in subscriber if line == b'hello\r\n')
 print(*urls)
 "#;
 
-/// Its servers know only one seed, and discover each other by the addresses that they advertise. So do its clients.
+/// The NATS servers know only one seed, and discover each other by the addresses that they advertise. So do clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_routes_messages_after_the_loss_of_its_seed() {
     let Some(mut hosts) = three_hosts("nats").await else { return };

@@ -162,7 +162,7 @@ async fn the_watchdog_of_an_application_reaches_systemd() {
     host.start("systemd", "python3 systemd.py");
     host.start("server", "meshstore server");
     host.expect("test -S notify && meshstore mesh get services >/dev/null && echo up", "up").await;
-    // It never opens its port, so it is never ready.
+    // The application never opens its port, so it is never ready.
     let run = "meshstore run --service web --port 8080 -- python3 watchdog.py";
     host.start("web", &format!("env NOTIFY_SOCKET=$PWD/notify WATCHDOG_PID=$$ {run}"));
     assert!(host.process("systemd").wait().success());

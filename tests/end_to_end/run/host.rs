@@ -126,7 +126,8 @@ impl Host {
     /// Replaces the host's `meshstore` by a rename, as a package manager does.
     pub(crate) fn upgrade(&self, binary: &str) {
         let new = self.dir.path().join("meshstore.new");
-        // A rename leaves it behind if both names are the same file. The copy must not overwrite that.
+        // A rename leaves `meshstore.new` behind if both names are links to one file. Remove it, so that the copy
+        // cannot overwrite that file.
         let _absent = fs::remove_file(&new);
         fs::hard_link(binary, &new).or_else(|_| fs::copy(binary, &new).map(drop)).unwrap();
         fs::rename(new, self.dir.path().join("meshstore")).unwrap();
@@ -210,7 +211,7 @@ impl Host {
         eventually(&format!("{name} prints {text:?}"), || async { self.log(name).contains(text).then_some(()) }).await;
     }
 
-    /// SIGTERM. Waits until it has exited.
+    /// Sends SIGTERM to a process, and waits until it has exited.
     pub(crate) async fn terminate(&mut self, name: &str) {
         self.process(name).terminate();
         let mut process = self.processes.remove(name).unwrap();
@@ -267,7 +268,7 @@ pub(crate) async fn exited(process: u32) {
     eventually(&format!("process {process} exits"), || async { has_exited().then_some(()) }).await;
 }
 
-/// SIGKILL.
+/// Sends SIGKILL to a process.
 pub(crate) fn kill(process: u32) {
     signal(process, Signal::KILL);
 }

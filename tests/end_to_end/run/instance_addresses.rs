@@ -82,7 +82,7 @@ async fn an_instance_has_a_virtual_ip_where_its_address_would_reach_another_serv
         (CLIENT, "one.web", 8080, "10.0.0.1"),
         (CLIENT, "one.all", 8080, "10.0.0.1"),
         (CLIENT, "one.mapped", 80, "virtual"),
-        // It listens on that port itself.
+        // The calling instance listens on port 8080 itself, so it gets a virtual IP for its peer.
         ("exec two", "one.web", 8080, "virtual"),
     ] {
         host.expect(&resolve(application, name), address).await;
@@ -157,7 +157,7 @@ async fn a_starting_member_can_be_called_back() {
     first.write("member.py", MEMBER);
     second.write("member.py", MEMBER);
     first.serve("seed", "--protocol tcp --port 7000 -- python3 member.py").await;
-    // One start could also succeed by chance.
+    // Join three times, since a single callback could succeed by chance.
     let join = "meshstore run --service shop --protocol tcp --port 7000 -- python3 member.py seed";
     second.expect(&format!("for attempt in 1 2 3; do {join}; done | uniq"), "called back").await;
 }
@@ -170,7 +170,7 @@ async fn a_call_by_name_does_not_reach_the_instance_that_has_taken_its_port() {
         first.expect("meshstore mesh get instancenames -o name | wc -l", "1").await;
         start_client(&mut second, "").await;
         second.expect(&call(CLIENT, "one.db:8080"), "one").await;
-        // The client keeps its endpoints.
+        // Cut the client's sidecar off from the control plane, so that it keeps its stale endpoints.
         first.run("ip rule add to 10.0.0.2 ipproto tcp sport 15012 blackhole").await.unwrap();
         first.terminate("one").await;
         serve(&mut first, "db", "two", protocol).await;

@@ -70,7 +70,7 @@ async fn a_name_lasts_until_it_is_evicted_or_its_service_is_deleted() {
     host.expect(&resolves("three.peers"), "yes").await;
     // The headless Service itself has the running instances only.
     host.expect("meshstore run --service shop -- getent hosts peers | wc -l", "1").await;
-    // A copy must not become permanent.
+    // Applying a copy of the `InstanceName` resources must not make them outlive their Service.
     host.run("meshstore mesh get instancenames -o yaml | meshstore mesh apply -f -").await.unwrap();
     host.run("meshstore mesh delete service peers").await.unwrap();
     host.expect(NAMES, "applied.web three.web two.web").await;
@@ -78,7 +78,7 @@ async fn a_name_lasts_until_it_is_evicted_or_its_service_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_retries_its_name_without_a_backoff() {
-    /// With an exponential backoff, the replacement would exit before so many.
+    /// The attempts to wait for. With an exponential backoff, the replacement would exit before making this many.
     const ATTEMPTS: usize = 16;
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
@@ -92,7 +92,7 @@ async fn a_replacement_retries_its_name_without_a_backoff() {
     host.expect("meshstore run --service shop -- curl --silent http://one.web:8080/", "the replacement").await;
 }
 
-/// As a client of Redis Sentinel does.
+/// An application may call an address that another one has resolved, as a client of Redis Sentinel does.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_from_another_application_stays_in_the_mesh() {
     let Some([mut first, mut second]) = two_hosts(User::Root).await else { return };

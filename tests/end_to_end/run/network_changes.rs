@@ -20,7 +20,7 @@ async fn an_application_follows_the_addresses_of_its_host() {
     host.start("web", "meshstore run --service web --port 8001 -- sh follower.sh");
     let ipv4 = "grep -v : seen";
     host.expect(ipv4, "eth0 10.0.0.1/24").await;
-    // keepalived adds it to an interface of the host, or with `use_vmac` to one of its own.
+    // keepalived adds a virtual IP to an interface of the host, or with `use_vmac` to an interface of its own.
     host.run_as_root("ip link add vrrp type veth").await.unwrap();
     for device in ["eth0", "vrrp", "vrrp"] {
         host.run_as_root(&format!("ip address add 10.0.0.99/32 dev {device}")).await.unwrap();

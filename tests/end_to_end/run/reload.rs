@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use super::host::{Host, User, exited, kill, signal};
 
 const ECHO: &str = "--protocol tcp --port 7000 --udp-port 7000 -- python3 session.py serve";
-/// A connection that got the drain timeout would be closed immediately.
+/// A drain timeout so short that any connection which a reload drained would be closed immediately.
 const NO_DRAIN: &str = "--limit drain-timeout=1ms";
 const AS_NOBODY: &str = "setpriv --reuid nobody --regid nogroup --clear-groups";
 

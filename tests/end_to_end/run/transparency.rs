@@ -91,7 +91,7 @@ async fn a_service_without_endpoints_refuses_connections() {
 async fn a_port_is_closed_until_the_application_opens_it() {
     let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
     let slow = "sh -c 'echo started; until [ -e go ]; do sleep 0.1; done; exec python3 web.py'";
-    // It never gets ready, since it opens only one of its ports.
+    // The application never gets ready, since it opens only one of its two ports.
     first.start("web", &format!("meshstore run --service web --port 8080 --port 8081 -- {slow}"));
     first.printed("web", "started").await;
     first.reload(first.pid("web")).await;
@@ -300,7 +300,7 @@ async fn nginx_fails_over_from_a_service_with_routes_to_its_backup() {
     host.expect(&call("front:8000"), "python, called by front").await;
     host.terminate("web").await;
     assert_eq!(host.run(&call("front:8000")).await.unwrap(), "the backup");
-    // SLOs count requests.
+    // The failed call must appear in the request metrics, because SLOs count requests.
     let failed = r#"grep '^istio_requests_total.*response_code="503"' | grep 'service_name="web"' | grep -o '[0-9]*$'"#;
     host.expect(&format!("curl --silent 127.0.0.1:9100/metrics | {failed}"), "1").await;
     // A direct response route keeps the port open.
@@ -656,11 +656,11 @@ while True:
 #[tokio::test(flavor = "multi_thread")]
 async fn the_egress_policy_checks_each_port_of_a_udp_flow() {
     let Some([mut first, mut second]) = two_hosts(User::Nobody).await else { return };
-    // It claims the forbidden port.
+    // A workload on the second host claims the first host's address with the forbidden port.
     second
         .start("claim", "meshstore run --service shop --address 10.0.0.1 --port 7002 --health none -- sleep infinity");
     first.expect("meshstore mesh get workloadentries -o name | grep -c shop", "1").await;
-    // Its address makes a sidecar of a large mesh ask the control plane about those of its network.
+    // The address of `web` makes a sidecar of a large mesh ask the control plane about other addresses of that network.
     first.serve("web", "--port 8080 -- python3 web.py").await;
     first
         .apply(

@@ -321,7 +321,8 @@ async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
 /// Replaces the CA without waiting for anything. The administrator keeps its access.
 pub(super) async fn remove_ca_now(mesh: &Mesh) {
     mesh.command("identity", &["rotate", "--follow=0"]).await.unwrap();
-    // It fails if the mesh was faster. `--remove-now` fails unless either has activated the CA.
+    // The activation fails if the mesh has already activated the new CA by itself. `--remove-now` then checks that the
+    // CA is active either way.
     let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
     mesh.command("identity", &["rotate", "--remove-now", "--force", "--follow=0"]).await.unwrap();
     eventually("the administrator is accepted", || async { mesh.mesh(&["status"]).await.ok() }).await;

@@ -128,7 +128,7 @@ fn start_alertmanager(cluster: &Cluster, address: &str) -> Process {
         format!("--web.listen-address={address}"),
         "--cluster.listen-address=".to_owned(),
     ];
-    // Debian renames it.
+    // Debian installs Alertmanager under another name.
     let debian = "/usr/bin/prometheus-alertmanager";
     let program = if Path::new(debian).exists() { debian } else { "alertmanager" };
     Process::start("alertmanager", program, flags, Path::new(&cluster.path("")))

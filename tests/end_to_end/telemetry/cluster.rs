@@ -48,7 +48,7 @@ async fn taps_and_slos_cover_the_whole_cluster() {
     for at in 0..3 {
         eventually("the SLO at each member", || slo(&cluster, at)).await;
     }
-    // One of them evaluates the SLO.
+    // One member evaluates the SLO. Killing each in turn is certain to hit that member.
     for at in 0..3 {
         cluster.kill(at);
         eventually("the SLO at another member", || slo(&cluster, (at + 1) % 3)).await;

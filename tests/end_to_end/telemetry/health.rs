@@ -147,7 +147,7 @@ async fn an_incident_names_neither_an_unrelated_deletion_nor_a_later_revision() 
     mesh.mesh(&["delete", "destinationrule", "other"]).await.unwrap();
     eventually("a request fails", || async { get(web, "pay", "/").await.filter(|(status, _)| *status == 500) }).await;
     mesh.apply_text("later.yaml", &rule("pay")).await;
-    // More than the flight recorder keeps.
+    // Send more requests than the flight recorder keeps.
     for _ in 0..50 {
         get(web, "pay", "/").await.unwrap();
     }
@@ -189,7 +189,7 @@ async fn retries_and_hung_requests_are_counted() {
     assert_eq!(pay["instances"][0]["health"], "degraded");
     assert_eq!([&pay["routes"][0]["name"], &pay["splits"][0]["route"]], ["VirtualService default/pay http[0]"; 2]);
 
-    // Istio's buckets would give about 2,400 ms.
+    // With Istio's histogram buckets, the latency of this slow request would be estimated at about 2,400 ms.
     let started = Instant::now();
     get(shop.outbound, "pay", "/slow?card=4111").await.unwrap();
     let actual = started.elapsed().as_secs_f64() * 1000.0;

@@ -10,7 +10,7 @@ use super::{
     testbed::{CLIENT_PORT, PEER_PORT, Testbed, stop, wait_for_exit},
 };
 
-/// Small, so that it fills quickly.
+/// The store's quota, which is small so that the test fills it quickly.
 const QUOTA_BYTES: usize = 16 << 20;
 const VALUE_BYTES: usize = 512 << 10;
 

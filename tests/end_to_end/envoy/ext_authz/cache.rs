@@ -243,7 +243,7 @@ async fn oauth2_proxy_works_as_a_cached_provider() {
     let mut mesh = Mesh::start(&["web"]).await;
     let address = free_port();
     fs::write(mesh.path("htpasswd"), "alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n").unwrap();
-    // It requires the settings of an OAuth client, although basic authentication does not use them.
+    // oauth2-proxy requires the settings of an OAuth client, although basic authentication does not use them.
     let fixed = "--upstream=static://200 --set-xauthrequest --email-domain=* --client-id=unused --client-secret=unused \
                  --cookie-secret=0123456789abcdef0123456789abcdef";
     let flags = [format!("--http-address={address}"), format!("--htpasswd-file={}", mesh.path("htpasswd"))];
@@ -260,7 +260,7 @@ async fn oauth2_proxy_works_as_a_cached_provider() {
         assert!(status == 200 && echoed.contains("x-auth-request-user: alice"), "{status} {echoed}");
         assert_eq!(replica.status(WRONG).await, 403);
     }
-    // Its denials have `Cache-Control: no-store`.
+    // The denials of oauth2-proxy have `Cache-Control: no-store`.
     let log = oauth2_proxy.log();
     assert_eq!((log.matches("[AuthSuccess]").count(), log.matches("[AuthFailure]").count()), (1, 5), "{log}");
     oauth2_proxy.kill();

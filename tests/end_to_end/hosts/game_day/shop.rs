@@ -17,7 +17,7 @@ pub(super) const SERVERS: [Ipv4Addr; 3] = [address(1), address(2), address(3)];
 pub(super) const EDGE: Ipv4Addr = address(4);
 pub(super) const APP_1: Ipv4Addr = address(5);
 pub(super) const APP_2: Ipv4Addr = address(6);
-/// Has the clients, the bank and the webhook.
+/// The host outside the mesh, with the clients, the bank and the webhook.
 const OUTSIDE: Ipv4Addr = address(9);
 
 const fn address(last: u8) -> Ipv4Addr {

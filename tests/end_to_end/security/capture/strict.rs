@@ -34,7 +34,7 @@ async fn a_new_mesh_rejects_plaintext_until_its_policy_is_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_is_killed_never_leaves_a_permissive_mesh() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
-    // Each attempt continues the one before, and gets further.
+    // Kill the bootstrap later and later. Each attempt resumes the interrupted one, and gets further.
     let attempts =
         "for ms in $(seq 20 10 9000); do timeout -s KILL ${ms}e-3 meshstore cluster bootstrap && exit; done; exit 1";
     host.run(attempts).await.unwrap();
