@@ -77,10 +77,11 @@ fn sibling_modules_form_no_cycle() {
 fn the_stages_of_the_compiler_have_one_direction() {
     let sources = Sources::read(&Path::new(ROOT).join("control/compiler/src/lib.rs"));
     let orders: [(&[&str], &[&str]); 5] = [
-        // The back end comes both before and after the front ends, so neither may use the other.
+        // The compiler's back end (`encode`) is listed both after and before its front ends (`translate`, `attach`), so
+        // that neither side may use the other.
         (&[], &["mesh", "translate", "attach", "confine", "encode", "compile", "validate"]),
         (&[], &["encode", "translate", "attach"]),
-        // So do the three front ends.
+        // The three front ends are listed in both orders, so that none may use another.
         (&["translate"], &["istio", "gateway_api", "ingress"]),
         (&["translate"], &["ingress", "gateway_api", "istio"]),
         (
@@ -164,7 +165,7 @@ fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
 /// A package of the workspace. Names are without the prefix `meshstore-`.
 struct Crate {
     name: String,
-    /// From the root of the repository; empty for the binary.
+    /// The crate's directory, relative to the root of the repository; empty for the binary.
     dir: String,
     /// Its `lib.rs` or `main.rs`.
     root: PathBuf,

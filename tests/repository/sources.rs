@@ -16,7 +16,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 /// The segments of a path.
 type Segments = Vec<String>;
 
-/// What was found in one crate. All paths start at its root.
+/// The modules and imports found in one crate. All paths start at the crate's root.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
     modules: BTreeSet<Segments>,
@@ -35,7 +35,7 @@ struct SiblingImport<'a> {
 }
 
 impl Sources {
-    /// `root`: `lib.rs` or `main.rs`.
+    /// Reads a crate's sources, starting at `root`, which is its `lib.rs` or `main.rs`.
     pub(crate) fn read(root: &Path) -> Self {
         let mut sources = Self::default();
         sources.read_file(root, root.parent().unwrap(), &[]);
@@ -94,7 +94,7 @@ impl Sources {
         }
     }
 
-    /// `dir`: where the files of its submodules are.
+    /// Reads the file of a module. `dir` is the directory with the files of its submodules.
     fn read_file(&mut self, file: &Path, dir: &Path, module: &[String]) {
         let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display())).unwrap();
         if text.lines().next().is_some_and(|first| first.contains("@generated")) {
@@ -137,7 +137,7 @@ impl Sources {
         }
     }
 
-    /// `body`: the braces of an inline module, or a semicolon.
+    /// Reads a `mod` declaration. `body` is the braces of an inline module, or a semicolon.
     fn read_module(&mut self, name: &str, body: &TokenTree, dir: &Path, parent: &[String]) {
         let module = [parent, &[name.to_owned()]].concat();
         self.modules.insert(module.clone());
