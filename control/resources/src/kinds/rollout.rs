@@ -20,7 +20,7 @@ const WEIGHTS: [u32; 3] = [10, 25, 50];
 const STEP_DURATION: Duration = Duration::from_mins(2);
 /// The shortest step of a rollout, which is the length of the buckets in which traffic is counted.
 const STEP_DURATION_MIN: Duration = Duration::from_secs(5);
-/// The control plane retains traffic metrics for a few hours.
+/// The longest step of a rollout, and the longest `progressDeadline`.
 const DURATION_MAX: Duration = Duration::from_hours(24);
 const PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
 const MIN_REQUESTS: u32 = 50;
