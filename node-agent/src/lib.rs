@@ -76,7 +76,7 @@ impl Agent {
     }
 }
 
-/// Keeps one task for each pod. Closing its channel makes a task remove the pod's proxy.
+/// Keeps one task for each pod. A task gets each state of its pod, and `None` when the pod has ended.
 async fn supervise(context: &Arc<Context>, mut pods: watch::Receiver<Vec<NodePod>>) -> anyhow::Result<()> {
     let mut channels = BTreeMap::new();
     let mut tasks = JoinSet::new();
@@ -88,17 +88,19 @@ async fn supervise(context: &Arc<Context>, mut pods: watch::Receiver<Vec<NodePod
         }
     }
     loop {
-        let mut previous: BTreeMap<_, watch::Sender<NodePod>> = std::mem::take(&mut channels);
+        let mut previous: BTreeMap<_, watch::Sender<Option<NodePod>>> = std::mem::take(&mut channels);
         for pod in pods.borrow_and_update().iter() {
             let channel = previous.remove(&pod.uid).unwrap_or_else(|| {
-                let (channel, updates) = watch::channel(pod.clone());
-                tasks.spawn(pod_task::run(context.clone(), updates));
+                let (channel, updates) = watch::channel(Some(pod.clone()));
+                tasks.spawn(pod_task::run(context.clone(), pod.clone(), updates));
                 channel
             });
-            channel.send_if_modified(|known| std::mem::replace(known, pod.clone()) != *pod);
+            channel.send_if_modified(|known| known.replace(pod.clone()).as_ref() != Some(pod));
             channels.insert(pod.uid.clone(), channel);
         }
-        drop(previous);
+        for ended in previous.into_values() {
+            ended.send_replace(None);
+        }
         tokio::select! {
             changed = pods.changed() => changed?,
             Some(finished) = tasks.join_next() => finished.context("the task of a pod has failed")?,

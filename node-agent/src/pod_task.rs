@@ -62,9 +62,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// A proxy that crashes repeatedly is restarted at most this often.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the channel closes, which means that the pod has ended.
-pub(crate) async fn run(context: Arc<Context>, mut updates: watch::Receiver<NodePod>) {
-    let pod = updates.borrow_and_update().clone();
+/// Serves `pod` until `updates` has `None`, which means that the pod has ended. Then removes its proxy.
+pub(crate) async fn run(context: Arc<Context>, pod: NodePod, updates: watch::Receiver<Option<NodePod>>) {
     let span = info_span!("pod", namespace = pod.namespace, name = pod.name);
     let uid = pod.uid.clone();
     let task = PodTask {
@@ -94,6 +93,17 @@ pub(crate) async fn clean_up(context: Arc<Context>, uid: String) {
     }
 }
 
+/// The latest state of a pod, or `None` if the pod has ended.
+///
+/// This never returns once the channel has closed while the pod runs. The agent is stopping then, and is about to abort
+/// the pod's task. A task that went on would stop a proxy that has to outlive the agent.
+async fn latest<T: Clone>(updates: &mut watch::Receiver<Option<T>>) -> Option<T> {
+    // The channel is checked before it is read, so that the last value of a closed channel is not missed.
+    let is_closed = updates.has_changed().is_err();
+    let pod = updates.borrow_and_update().clone();
+    if is_closed && pod.is_some() { std::future::pending().await } else { pod }
+}
+
 struct PodTask {
     context: Arc<Context>,
     pod: NodePod,
@@ -114,9 +124,8 @@ struct PodTask {
 }
 
 impl PodTask {
-    async fn run(mut self, mut updates: watch::Receiver<NodePod>) {
-        while updates.has_changed().is_ok() {
-            let pod = updates.borrow_and_update().clone();
+    async fn run(mut self, mut updates: watch::Receiver<Option<NodePod>>) {
+        while let Some(pod) = latest(&mut updates).await {
             self.update(pod).await;
             let found = self.find_sandbox();
             let sandbox_changed = self.sandbox.clone().watch(self.context.clone(), self.pod.clone());
@@ -137,7 +146,7 @@ impl PodTask {
     }
 
     /// Waits until the pod changes or its proxy fails, for at most `delay`.
-    async fn wait(&mut self, updates: &mut watch::Receiver<NodePod>, delay: Duration) {
+    async fn wait(&mut self, updates: &mut watch::Receiver<Option<NodePod>>, delay: Duration) {
         tokio::select! {
             _ = updates.changed() => {}
             Some(error) = async { Some(self.proxy.as_mut()?.failure().await) } => {
@@ -369,4 +378,25 @@ fn condition(is_in_mesh: bool, reason: &str, message: &str) -> Condition {
 
 fn redirect(spec: &ProxySpec, network: &PodNetwork) -> Result<Redirect, clap::Error> {
     Redirect::try_parse_from(["redirect".to_owned(), network.address_flag()].iter().chain(&spec.redirect_flags))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Regression test: an agent that stopped while a pod's task was running terminated that pod's proxy.
+    #[test]
+    fn a_pod_does_not_end_with_the_agent() {
+        let (channel, mut updates) = watch::channel(Some("pod"));
+        assert_eq!(latest(&mut updates).now_or_never(), Some(Some("pod")));
+        drop(channel);
+        assert_eq!(latest(&mut updates).now_or_never(), None);
+
+        let (channel, mut updates) = watch::channel(Some("pod"));
+        channel.send_replace(None);
+        drop(channel);
+        assert_eq!(latest(&mut updates).now_or_never(), Some(None));
+    }
 }
