@@ -26,6 +26,7 @@ spec:
         # The mesh authenticates the database's clients.
         env: [{name: POSTGRES_HOST_AUTH_METHOD, value: trust}]
         ports: [{containerPort: 5432}]
+        readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}
 ---
 apiVersion: v1
 kind: ServiceAccount
