@@ -58,7 +58,8 @@ impl Leader<'_> {
         let not_after = current.map_or_default(|lifetime| rfc3339(lifetime.not_after));
         let pending = AcmeCertificate {
             hosts: request.hosts.iter().cloned().collect(),
-            // An expiry without an error means `Ready`, which a certificate for other hosts is not.
+            // A state with an expiry and without an error counts as `Ready`. So the expiry of a certificate for other
+            // hosts is left out.
             not_after: if is_ordered || !earlier.error.is_empty() { not_after.clone() } else { String::new() },
             next_order: rfc3339(schedule::retry_at(attempts, current, now)),
             attempts,
@@ -128,7 +129,8 @@ impl Leader<'_> {
         let ordered = timeout(ORDER_TIMEOUT, Box::pin(self.order(request, pending, account_lock))).await;
         let (chain, key) = ordered.map_err(|_| OrderError::Timeout(ORDER_TIMEOUT))??;
         tls::web::check_certificate(chain.as_bytes(), key.as_bytes())?;
-        // Such a certificate would be ordered again immediately, without a backoff.
+        // A certificate that is already due for renewal is an error, because it would be ordered again immediately,
+        // without a backoff.
         let lifetime = Lifetime::of(chain.as_bytes()).filter(|lifetime| schedule::now() < lifetime.renew_at);
         let lifetime = lifetime.ok_or(OrderError::Protocol("sent a certificate that is already due for renewal"))?;
         let mut secret = Resource::new(request.secret.clone(), Spec::Secret(Secret::tls(chain, key)));

@@ -127,7 +127,7 @@ struct Leader<'a> {
 enum Job {
     /// The lock is that of the request's issuer. It keeps concurrent orders from registering an account each.
     Reconcile(AcmeRequest, Arc<Mutex<()>>),
-    /// No Gateway requests it any more. Its Secret stays, since a Gateway may still serve it.
+    /// No Gateway requests the certificate any more. Its Secret stays, since a Gateway may still serve it.
     DeleteState,
 }
 
@@ -144,7 +144,8 @@ impl Leader<'_> {
                     jobs.push(self.run_job(secret, job));
                 }
             }
-            // A handover cancels the running orders, which may be those of other namespaces and issuers.
+            // A member that cannot reach an ACME server offers its lock to another only while no order runs. A handover
+            // would cancel the orders of other namespaces and issuers.
             self.tenure.report(!running.is_empty() || !self.is_cut_off.load(Ordering::Relaxed));
             let next_poll = Instant::now() + INTERVAL;
             while let Ok(Some(finished)) = timeout_at(next_poll, jobs.next()).await {

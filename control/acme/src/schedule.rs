@@ -18,7 +18,7 @@ const BLOCKED_ATTEMPTS_MAX: u32 = 3;
 /// The times of an issued certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lifetime {
-    /// After two thirds of the validity period.
+    /// When the certificate is renewed: after two thirds of its validity period.
     pub(crate) renew_at: i64,
     pub(crate) not_after: i64,
 }
@@ -37,7 +37,7 @@ impl Lifetime {
 /// The certificate that gateways serve during an order.
 pub(crate) struct ServedCertificate {
     pub(crate) lifetime: Lifetime,
-    /// Those of its hosts that are still requested.
+    /// The certificate's hosts that are still requested.
     pub(crate) hosts: BTreeSet<String>,
     /// Whether it is from the issuer's current server.
     pub(crate) is_from_issuer: bool,

@@ -49,12 +49,12 @@ async fn exchange(
     request: Request<BodyWrapper<Bytes>>,
 ) -> Result<BytesResponse, Box<dyn StdError + Send + Sync>> {
     let (head, body) = request.into_parts();
-    // All other requests are POST or HEAD.
+    // Only the ACME directory is fetched by GET. All other requests are POST or HEAD.
     let is_directory = head.method == Method::GET;
     let body = body.collect().await?.to_bytes();
     let (mut parts, body) = client.send(Request::from_parts(head, body)).await?.into_parts();
     let body = read_body(http::Response::new(body), RESPONSE_BYTES_MAX).await?;
-    // `instant-acme` panics on a delay that overflows, and on a `newNonce` that is no URL.
+    // `instant-acme` panics on a `Retry-After` that overflows, and on a `newNonce` that is no URL.
     parts.headers.remove(RETRY_AFTER);
     if is_directory && !has_nonce_url(&body) {
         return Err(
