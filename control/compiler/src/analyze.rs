@@ -118,7 +118,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
     all.into_iter().map(|(diagnostic, level)| message(level, diagnostic)).collect()
 }
 
-/// Replaces the messages that only say "no effect here" by one, at the end.
+/// Replaces all messages about settings without effect by one summary, which comes last.
 #[must_use]
 pub fn summarize(messages: Vec<Message>) -> Vec<Message> {
     let (no_effect, mut others): (Vec<_>, Vec<_>) =

@@ -163,7 +163,8 @@ impl ProxyConfig {
 struct Dependencies {
     reads: ReadSet,
     at: u64,
-    /// The last generation in which it was found current. So only the first of many proxies compares the reads.
+    /// The last generation in which the compiled result was found to be current. With it, only the first of the proxies
+    /// that share the result compares its dependencies with the changes.
     confirmed: Arc<AtomicU64>,
 }
 
@@ -172,8 +173,8 @@ impl Dependencies {
         Self { reads, at: changes.generation(), confirmed: Arc::new(changes.generation().into()) }
     }
 
-    /// Whether compiling it in this generation gives the same result. A slow stream may pass one that is older than the
-    /// result.
+    /// Whether compiling again in the generation of `changes` would give the same result. A slow xDS stream may pass a
+    /// generation that is older than the result.
     fn is_current(&self, changes: &Changes) -> bool {
         let generation = changes.generation();
         // Many proxies share one result. The first to see a new generation pays for comparing the reads, and the others
@@ -210,14 +211,15 @@ impl Deref for CompiledMesh {
 struct Caches {
     own: WeakMap<Proxy, OwnResources>,
     hosts: HostCache,
-    /// By the hash of their selection, since a key outlives its value.
+    /// The clusters and endpoints, by caller and by the hash of the selected hosts. The key has only a hash, because it
+    /// stays in memory after its value is dropped.
     views: WeakMap<(Caller, u64), ClusterView>,
-    /// The view of all hosts that was used last, by any caller.
+    /// The most recently used view that has the clusters of all hosts, whichever caller it was for.
     view_of_all_hosts: parking_lot::Mutex<std::sync::Weak<ClusterView>>,
-    /// By the hashes of their dependencies and of their content.
+    /// The routes of single hosts, by the hashes of their dependencies and of their content.
     host_routes: WeakMap<(u64, u64), HostRoutes>,
     tables: WeakMap<(RoutePart, RouteKey), RouteTables>,
-    /// By the group of sidecars.
+    /// The layers of the standby configuration, by the group of sidecars that each is for.
     standby: WeakMap<Proxy, parking_lot::Mutex<standby::Layer>>,
     api: api_cache::ApiCache,
 }
@@ -290,7 +292,8 @@ impl CompiledMesh {
         let own = self.shared_own(&proxy, last_scope.map(|last| &last.own));
         let proxy_scope = self.proxy_scope(&proxy, is_on_demand, (own.clone(), properties), retained, last_scope);
         let resources = ResourceType::all().map(|resource_type| {
-            // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
+            // Starting from the proxy's last resources keeps its shared secrets. It also keeps the allocations of empty
+            // maps, whose pointers an xDS session compares first.
             let earlier = last.map_or_default(|last| last.resources(resource_type).clone());
             let shared = match resource_type {
                 ResourceType::Cluster => proxy_scope.view.clusters.clone(),
@@ -322,7 +325,8 @@ impl CompiledMesh {
     /// The listeners of `proxy`, compiled once for all replicas of its workload. `last` has those of its last
     /// configuration.
     fn shared_own(&self, proxy: &Proxy, last: Option<&Arc<OwnResources>>) -> Arc<OwnResources> {
-        // They are compiled from the key, so they cannot depend on what it omits.
+        // The listeners are compiled from the cache key itself, so they cannot depend on a property of the proxy that
+        // the key omits.
         let replica = || {
             let mut replica =
                 Proxy { id: String::new(), on_demand: None, retained_hosts: BTreeSet::new(), ..proxy.clone() };

@@ -162,7 +162,8 @@ impl<'a> Confinement<'a> {
     /// The resource of a source, if a tenant of another namespace than the proxy's has written it.
     fn tenant(self, source: &Source) -> Option<&'a StoredResource> {
         let stored = resource_of(&self.mesh.snapshot, source)?;
-        // An administrator has made this `ConfigMap` the settings of an `IngressClass`.
+        // A `ConfigMap` is not confined as a tenant's resource, because an administrator has made it the settings of an
+        // `IngressClass`.
         let is_of_class = stored.id().kind == Kind::ConfigMap;
         (!is_of_class && is_confined_in(&self.mesh.snapshot, stored, self.namespace)).then_some(stored)
     }

@@ -43,7 +43,7 @@ impl<'a> Pruner<'a> {
 
     /// The namespaces to prune.
     pub fn namespaces(&self) -> BTreeSet<&str> {
-        // Other cluster-scoped resources have other owners.
+        // Cluster-scoped resources are never pruned, because those that the files lack have other owners.
         let namespaced = self.declared.iter().filter(|resource| is_namespaced(resource));
         namespaced.map(|resource| resource.namespace.as_str()).collect()
     }

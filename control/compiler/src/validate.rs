@@ -143,7 +143,8 @@ fn run_checks(
 /// warnings about the resource by itself.
 fn warnings_in(mesh: &Mesh, parsed: &ParsedResource, mut own: Vec<Diagnostic>) -> Vec<Diagnostic> {
     let resource = &parsed.resource;
-    // A ConfigMap alone does not show that an Ingress or its class reads it.
+    // A ConfigMap that is validated alone is reported as having no effect. That warning is dropped if an Ingress or its
+    // class reads it.
     let is_read = || reads_config_map(&mesh.snapshot, &resource.id);
     own.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());
     let others = proxyless::warnings(&resource.id, &mesh.snapshot)

@@ -27,7 +27,8 @@ use crate::{
     translate::{Translator, field_error, resource_of},
 };
 
-/// Makes each closed route an error among `found`. A warning that has the same reason already becomes that error.
+/// Adds an error to `found` for each closed route, which fails its requests. If `found` already has a warning with the
+/// same reason, that warning becomes the error.
 pub(super) fn report([mesh, moved]: [&Mesh; 2], resources: &[ParsedResource], found: &mut Vec<Diagnostic>) {
     let translators = [mesh, moved].map(Translator::new);
     for ParsedResource { resource: Resource { id, .. }, origin, .. } in resources {
@@ -56,8 +57,8 @@ pub(super) fn report([mesh, moved]: [&Mesh; 2], resources: &[ParsedResource], fo
     }
 }
 
-/// Whether the reason is that the input lacks a Service of an Ingress. Validation reports that once the Ingress has
-/// moved.
+/// Whether a route of an Ingress is closed because its backend Service is not in the input. Validation reports the
+/// missing Service once the Ingress has moved to this mesh.
 fn lacks_service(snapshot: &Snapshot, stored: &StoredResource, reason: &Reason) -> bool {
     let backends = stored.spec().into_iter().flat_map(Ingress::backends);
     let mut services =
@@ -88,7 +89,8 @@ pub(super) fn after_move(
         let class = is_moving.then(|| Class::after_move(before, stored)).flatten();
         if let Some((class, ingress)) = class.and_then(|class| Some((class, class.serve(stored)?))) {
             assumed.push(adopted(class));
-            // A Secret that the input lacks is taken to exist. It must neither close the routes, nor hide what does.
+            // A Secret that the input lacks is assumed to exist. Its absence must neither close the Ingress's routes,
+            // nor hide another reason that closes them.
             let is_absent = |id: Id| before.get(&id).is_none() || incomplete.contains(&id.to_string());
             for setting in
                 REFERENCES.iter().filter(|one| ingress.reference(before, one).is_some_and(|id| id.is_ok_and(is_absent)))

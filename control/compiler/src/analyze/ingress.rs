@@ -75,7 +75,7 @@ fn report_keys(class: Class<'_>, config_map: &ParsedResource, warnings: &mut Vec
 fn hosts_to_share<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
     let (id, snapshot) = (stored.id(), &translator.mesh.snapshot);
     let class = match Class::of_ingress(snapshot, stored) {
-        // Validation has reported this for a tenant's Ingress that the mesh serves already.
+        // If the mesh already serves a tenant's Ingress, validation has reported the hosts that need sharing.
         Some(class) => (class.dialect == Dialect::Nginx && !is_by_tenant(snapshot, stored)).then_some(class),
         None => Class::after_move(snapshot, stored),
     };

@@ -120,7 +120,8 @@ pub(super) fn add_verdicts(
     warnings.extend(missed_policies);
 }
 
-/// `own`: the obstacles of the namespace. `of_hosts`: those of all namespaces that affect the callers of a host.
+/// Says whether a namespace can move from Istio. `own` has the obstacles in the namespace. `of_hosts` has those in any
+/// namespace that affect the callers of a host.
 fn verdict(own: &[&str], of_hosts: &[&str], has_read_cluster: bool) -> (Code, String) {
     if !own.is_empty() {
         return (Code::MoveBlocked, format!("its move from Istio is stopped by {}", list(own)));

@@ -38,7 +38,8 @@ impl TrustDomains {
         Self { federated: peers.filter(|peer| !own.contains(peer)).collect(), own }
     }
 
-    /// The port with these numbers, for the rules of this traffic.
+    /// Describes the port for which authorization rules are compiled: its numbers, whether it carries HTTP, and the
+    /// trust domains.
     pub(super) fn port<'a>(&'a self, numbers: &'a [u16], traffic: Traffic) -> Port<'a> {
         Port { numbers, is_http: traffic == Traffic::Requests, trust_domains: &self.own, federated: &self.federated }
     }

@@ -117,8 +117,9 @@ fn add_headers(listener: &mut Listener, source: &Source, settings: &ProxySetting
 fn configure_connections(listener: &mut Listener, source: &Source, settings: &ProxySettings, proxy: &Proxy) {
     let Some(connection) = &settings.connection else { return };
     let is_gateway = listener.role == ListenerRole::Gateway;
-    // Any caller of a sidecar that trusts proxies can forge its address. So settings for a whole namespace or mesh
-    // apply that field only to gateways. There, the proxy's own flag wins.
+    // If a sidecar trusts proxies in front of it, any caller can forge its own address. So a sidecar takes the number
+    // of trusted hops only from settings that select its workload. At a gateway, the proxy's own flag overrides the
+    // settings.
     let takes_hops = if is_gateway { proxy.trusted_proxies.is_none() } else { selects_workloads(settings) };
     let for_gateway = |kind: Option<SettingKind>| kind.filter(|_| is_gateway);
     let fields = [

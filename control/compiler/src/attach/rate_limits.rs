@@ -65,7 +65,8 @@ fn rules(source: &Source, spec: &RateLimit, port: Port<'_>) -> Vec<AccessRule> {
     let everything = [LimitRule::default()];
     let rules = if spec.rules.is_empty() { &everything[..] } else { &spec.rules };
     let translate = |(index, rule): (usize, &LimitRule)| {
-        // An exemption is as narrow as an ALLOW rule, which no client of a federated cluster matches by accident.
+        // A rule with cost 0 exempts requests from the limit. It is compiled like an ALLOW rule, so that no client of a
+        // federated cluster matches it by accident.
         let is_exemption = rule.cost == Some(0);
         let rule = access_rule(source, (index, &rule.rule()), port, is_exemption)?;
         Some(AccessRule { request: with_path_spellings(rule.request, !is_exemption), ..rule })

@@ -13,8 +13,8 @@ pub(crate) fn apply(backends: &mut Vec<Backend>, mesh: &Mesh, namespace: &str) {
     if versions.iter().all(Option::is_none) {
         return;
     }
-    // Envoy limits the sum of the weights to 32 bits. Weights near that limit are precise enough without the factor of
-    // 100.
+    // Each weight is multiplied by a percentage, but Envoy limits the sum of the weights to 32 bits. If the sum would
+    // overflow, the weights are large enough to be divided by 100 again.
     let total: u64 = backends.iter().map(|backend| u64::from(backend.weight)).sum();
     let divisor = if total * 100 > u32::MAX.into() { 100 } else { 1 };
     for (backend, versions) in std::mem::take(backends).into_iter().zip(versions) {

@@ -55,8 +55,8 @@ pub(crate) fn apply<'a>(
     })
 }
 
-/// The resources that lack a rule which a protection names. Any of their other rules may be that rule under a new name,
-/// or may get its requests now. So all their routes are closed.
+/// The route resources that lack the rule which a protecting `RouteSettings` names as its `sectionName`. Any of their
+/// other rules may be that rule under a new name, or may get its requests now. So all their routes are closed.
 fn lost_protections(routes: &[HttpRoute], snapshot: &Snapshot) -> HashMap<Arc<ResourceName>, Reason> {
     let lost = |resource: &ResourceName| {
         snapshot.all_in::<RouteSettings>(&resource.namespace).find_map(|stored| {
@@ -166,7 +166,8 @@ impl Settings<'_> {
             route.attach(Policy::new(source.at("idleTimeout"), PolicyKind::IdleTimeout(timeout.0)));
         }
         if let Some((spec, resource)) = self.spec.session_persistence.as_ref().zip(rule.source.resource.as_ref()) {
-            // All routes of a delegating rule share one session.
+            // A route of a virtual service names its session after the targeted rule, so that all routes of a
+            // delegating rule share one session.
             let name = if route.index.is_some() { &rule.name } else { &route.name };
             route.attach(session_persistence(spec, &source, resource, name));
         }

@@ -59,7 +59,7 @@ fn settings(applied: &AppliedTelemetry<'_>, side: Side, context: &MeshContext, p
     settings
 }
 
-/// `None` if no backend accepts traces.
+/// The tracing settings of a proxy's listeners. `None` if no backend accepts traces.
 fn tracing(traces: TracingSettings, context: &MeshContext, proxy: &Proxy) -> Option<Tracing> {
     let TracingSettings { mut providers, sampling, custom_tags, istio_tags, propagates_context, by_request_id } =
         traces;
@@ -109,7 +109,7 @@ fn span_tag(CustomTag { literal, environment, header, formatter }: CustomTag) ->
     literal.or(environment).or(header).or_else(|| formatter.map(|tag| SpanTag::Format(tag.value)))
 }
 
-/// `None` if the provider with this name accepts no logs.
+/// Where the access logs for the provider with this name go. `None` if that provider accepts no logs.
 fn log_sink(name: String, snapshot: &Snapshot) -> Option<LogSink> {
     match find_provider(snapshot, &name)? {
         (Provider::Backend, signals) if signals.contains(&Signal::Logs) => Some(LogSink::Backend(name)),

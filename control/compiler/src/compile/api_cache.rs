@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{CompiledMesh, Dependencies};
 use crate::encode::{filters::api_products::client_secrets, resource::EncodedResource};
 
-/// The last secrets of any revision.
+/// The SDS secrets of API clients that were compiled last, at any revision, with their dependencies.
 pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<[Arc<EncodedResource>]>, Dependencies)>>;
 
 impl CompiledMesh {

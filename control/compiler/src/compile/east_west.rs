@@ -58,16 +58,17 @@ const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// A cluster that does not exist. It is also the server name of a gateway without exports: Envoy rejects a listener
 /// without filter chains.
 const PLACEHOLDER_NAME: &str = "nothing.invalid";
-/// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
+/// The most encoded bytes of the instances that are exported for one service. A peer's size limit for the whole service
+/// leaves space for them as JSON.
 const INSTANCES_BYTES_MAX: usize = 48 << 10;
 
 /// The workloads of a subset behind one port of an exported service.
 struct Target<'a> {
     host: &'a Host,
     port: &'a Port,
-    /// Empty for all workloads.
+    /// The name of the subset. Empty for all workloads.
     subset: String,
-    /// Each with the port of its proxy.
+    /// The workloads, each with the port of its proxy.
     workloads: Vec<(&'a WorkloadEntry, u16)>,
 }
 
@@ -120,7 +121,7 @@ fn with_mtls<'a>(context: &MeshContext, host: &'a Host, port: &Port) -> Vec<(&'a
     serving
         .filter(|(workload, number)| {
             let mode = endpoints::mtls_mode(&context.snapshot.mesh_config, &policies, port, workload, *number);
-            // Only a proxy of this mesh trusts the CAs of peers.
+            // Only workloads with a sidecar of this mesh count, because Istio's proxies do not trust the CAs of peers.
             workload.has_ip() && workload.has_sidecar() && mode != MutualTlsMode::Disable
         })
         .collect()
@@ -242,7 +243,8 @@ pub(super) fn gateway(context: &MeshContext, proxy: &Proxy) -> Option<(Listener,
             chains.extend(names.iter().map(|name| chain(vec![name.clone()], &cluster.name)));
             if target.subset.is_empty() {
                 for all in &names {
-                    // Open connections to an instance that has deregistered match these, and so last while it drains.
+                    // These wildcard chains match the open connections to an instance that has deregistered, so those
+                    // connections last while the instance drains.
                     chains.push(chain(vec![Fallback::AnyInstance.server_name("*", all)], &cluster.name));
                     chains.push(chain(vec![Fallback::None.server_name("*", all)], PLACEHOLDER_NAME));
                 }

@@ -2,7 +2,7 @@
 
 use crate::mesh::OrderedMap;
 
-/// Names, each with the number of results that have it.
+/// Names of hosts or resources, each with a reference count: the number of compiled results that have the name.
 pub(super) type Names = OrderedMap<String, usize>;
 
 /// What a compiled result needs, and what it leaves unenforced.

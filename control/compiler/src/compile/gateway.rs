@@ -70,9 +70,9 @@ type PortListeners<'a> = Vec<DeclaredListener<'a>>;
 /// `VirtualServicesForGateway`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ExportScope {
-    /// It is in the proxy's namespace, and not exported to all.
+    /// The virtual service is in the proxy's namespace, and is not exported to all namespaces.
     Private,
-    /// Another namespace exports it to that of the proxy.
+    /// Another namespace exports the virtual service to the proxy's namespace.
     Exported,
     Public,
 }
@@ -173,7 +173,8 @@ impl<'a> Gateways<'a> {
         self.other_owner(gateway, host).is_none_or(|owner| owner.admits(host, namespace))
     }
 
-    /// Whether a server takes no host from other namespaces.
+    /// Whether the Gateway's namespace may route all hosts of a server, so that the server takes no host from another
+    /// namespace.
     fn may_serve(self, gateway: &Id, server: &Server) -> bool {
         server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
     }
@@ -248,7 +249,7 @@ struct GatewayPort<'a> {
     port: u16,
     /// The port as clients and routes name it.
     number: u16,
-    /// Only if it serves Ingresses.
+    /// The Ingress class that this port serves. `None` if the port serves no Ingresses.
     ingress: Option<IngressPort<'a>>,
 }
 

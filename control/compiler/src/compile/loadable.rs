@@ -34,13 +34,14 @@ use crate::{
     translate::{Translator, is_from, server_tls, source_of},
 };
 
-/// A decoder's error may quote a whole expression.
+/// The longest reason of a rejection that is reported. The proxy's decoder may quote a whole regular expression.
 const REASON_BYTES_MAX: usize = 300;
-/// A probe has this many elements of lists, whatever their size. Lists multiply, as the hosts and the ports of a
-/// `ServiceEntry` do.
+/// The number of list elements, of any size, that the trial compilation of a resource keeps. The cost of lists
+/// multiplies, as with the hosts and the ports of a `ServiceEntry`.
 const ELEMENTS_MAX: usize = 32;
-/// The probe of a policy with rules has every element with a string of this length. A generated expression has at most
-/// six bytes for each byte of its value, so a shorter string stays well within the proxy's 2,048.
+/// The trial compilation of a policy keeps every element that has a string of at least this length. A generated regular
+/// expression has at most six bytes for each byte of its value, so a shorter string stays well within the proxy's limit
+/// of 2,048 bytes.
 const LONG_STRING_BYTES: usize = 256;
 /// The most bytes of routes in a probe. Each match has a copy of the policies of its route.
 const ROUTE_BYTES_MAX: usize = 4 << 20;
@@ -121,7 +122,7 @@ impl Probe {
         let namespace = json!({"metadata": {"name": resource.id.namespace, "labels": {TRUSTED_LABEL: "true"}}});
         snapshot.replace(stored(&Id::new(Kind::Namespace, "", &resource.id.namespace), &namespace)?);
         if let Spec::DestinationRule(rule) = &resource.spec {
-            // A rule has an effect only on a host that exists.
+            // A DestinationRule has an effect only on a host that exists, so the trial compilation declares that host.
             let host = snapshot.domain.fqdn(&rule.host, &resource.id.namespace).replace('*', "probe");
             let spec = json!({"hosts": [host], "ports": [{"number": 80, "name": "http", "protocol": "HTTP"}], "resolution": "STATIC"});
             let id = Id::new(Kind::ServiceEntry, &resource.id.namespace, "probe");
@@ -162,7 +163,7 @@ impl Probe {
 
     /// Loads the resource's filters at a sidecar and at a gateway.
     fn filters(&self) -> Result<(), Rejection> {
-        // The listener for all ports of a pod keeps the rules of every port.
+        // The trial uses the inbound listener for all ports of a pod, because that keeps the rules of every port.
         let inbound = ListenerRole::Inbound { app_port: ANY_PORT, service: String::new() };
         for (node_type, role) in [(NodeType::Sidecar, inbound), (NodeType::Gateway, ListenerRole::Gateway)] {
             let proxy = self.proxy(node_type);

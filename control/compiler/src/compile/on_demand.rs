@@ -67,7 +67,7 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
 #[derive(Default)]
 pub(super) struct HostTable {
     pub(super) virtual_hosts: Vec<Arc<EncodedVirtualHost>>,
-    /// Only if the name is the address of a pod.
+    /// The cluster of the called pod. `None` unless the name is the address of a pod.
     pub(super) pod_cluster: Option<Cluster>,
     pub(super) findings: Findings,
 }
@@ -83,7 +83,7 @@ impl HostTable {
         )
     }
 
-    /// The hosts of its domains, without their ports.
+    /// The host names in the domains of the table's virtual hosts, without their ports.
     pub(super) fn hosts(&self) -> impl Iterator<Item = &str> {
         let domains = self.virtual_hosts.iter().flat_map(|host| &host.domains);
         domains.map(|domain| filters::without_port(domain.trim_end_matches(":*")))

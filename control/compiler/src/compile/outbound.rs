@@ -305,7 +305,8 @@ impl<'a> Router<'a> {
         let [mut all_requests, all_tunnels] =
             default_routes(Destination::new(Source::default(), &host.name, port.number));
         if host.is_store() {
-            // The mesh's own default may retry a write that the store has applied.
+            // Calls to the store get the safe default retry policy. The mesh's configured default could retry a write
+            // that the store has applied.
             all_requests.policies.push(Policy::new(Source::default(), PolicyKind::Retry(Retry::default())));
         }
         let of_services = || {
@@ -365,9 +366,9 @@ impl<'a> Router<'a> {
         for port in service.spec.l4_ports().collect::<BTreeSet<_>>() {
             routes.extend(only_for(StringMatch::Regex(format!(".*:{port}")), self.tunnels(service, name, &[], port)));
         }
-        // No match names port 0, which leaves the routes for all ports.
+        // No match names port 0, so this selects the TCP and TLS routes that apply to all ports.
         routes.extend(self.tunnels(service, name, &[], 0));
-        // Envoy allows one wildcard in a domain.
+        // Envoy allows only one wildcard in a domain, so a wildcard host with any port needs a regex route.
         let with_port = if name.starts_with('*') {
             let routes = if has_requests { or_not_found(routes.clone()) } else { routes.clone() };
             table.by_pattern.push((name.len(), only_for(with_any_port(&host_regex(name)), routes)));

@@ -179,7 +179,8 @@ impl<'a> Pipeline<'a> {
         let defaults = RouteDefaults {
             retry: istio::default_retry(mesh_config),
             appends_forwarded_host: mesh_config.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
-            // Without VHDS, each change of a route sends the whole table again.
+            // An Envoy sidecar without VHDS gets compact routes, because each change of a route sends its whole table
+            // again.
             is_compact: proxy.node_type == NodeType::Sidecar
                 && !proxy.uses_vhds
                 && !proxy.client.has(Feature::RouteMetadata),
@@ -216,7 +217,8 @@ impl<'a> Pipeline<'a> {
         let hosts = Confinement::of(mesh, proxy).virtual_hosts(hosts);
         for route in hosts.iter().flat_map(|host| host.routes()) {
             findings.refer_to(&route.called_hosts);
-            // A sidecar also gets the routes of hosts that its workload never calls.
+            // Only a gateway reports unenforced routes. A sidecar also gets the routes of hosts that its workload never
+            // calls.
             let unenforced = route.source.resource.iter().filter(|_| is_gateway && route.is_unsupported);
             findings.unenforced.add_all(unenforced.map(ToString::to_string));
         }

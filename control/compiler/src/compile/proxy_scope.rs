@@ -34,7 +34,7 @@ pub(super) struct ProxyScope {
     pub(super) own: Arc<OwnResources>,
     /// What the properties of the proxy were compiled from.
     properties: ReadSet,
-    /// See [`retained_hosts`].
+    /// The hosts whose clusters the proxy keeps although nothing refers to them. See [`retained_hosts`].
     retained: Vec<String>,
 }
 
@@ -129,7 +129,8 @@ impl CompiledMesh {
             Some(last) => last.view.selection.clone(),
             None if needs_all => Arc::new(HostSelection::All),
             None => {
-                // The first table may have thousands of hosts. Its clone shares them, and so is cheap to compare.
+                // The first route table may refer to thousands of hosts. A clone of its set shares memory with the
+                // original, and so is cheap to compare.
                 let mut hosts = tables[0].content.findings.hosts.clone();
                 hosts.add_all(found().skip(1).flat_map(|one| one.hosts.keys()).chain(&retained).cloned());
                 Arc::new(HostSelection::Only(hosts))

@@ -17,8 +17,8 @@ use crate::mesh::{
     virtual_services::{BoundVirtualService, bound_to},
 };
 
-/// A selection of at most this many hosts lists them as reads. Listing more would make each change of the selection
-/// slow, so the changes of the mesh are looked up in a larger selection.
+/// A selection of at most this many hosts records each host as a dependency. That would make each change of a larger
+/// selection slow, so each change of the mesh is looked up in such a selection instead.
 const LISTED_MAX: usize = 256;
 
 /// Some or all hosts of the mesh.

@@ -90,11 +90,11 @@ pub(super) struct Layer {
     /// The entries that this layer has compiled. `None` if a name has no entry for this group.
     own: BTreeMap<Arc<str>, Option<Arc<Entry>>>,
     large_bytes: usize,
-    /// The names beyond its limit. They have no entry for this group either.
+    /// The names that exceed the layer's limit, and so have no entry for this group of sidecars.
     omitted: Vec<Arc<str>>,
     stale: Collection<Arc<str>>,
     differences: Differences,
-    /// The entries of the layer before it, with its own ones in their place.
+    /// The entries of the previous layer, overridden by those of this layer.
     entries: Entries,
     digest: u64,
 }
@@ -169,7 +169,7 @@ impl CompiledMesh {
 }
 
 impl Layer {
-    /// Brings its own entries up to date. They are those of `names`.
+    /// Updates the entries that this layer compiles itself, which are those of `names`.
     fn compile(&mut self, compiled: &CompiledMesh, group: &Proxy, names: BTreeSet<Arc<str>>, limits: Limits) {
         self.generation = Some(compiled.changes.generation());
         let mut names = Vec::from_iter(names);
@@ -197,7 +197,7 @@ impl Layer {
         }
     }
 
-    /// Puts its own entries in the place of the `inherited` ones, whose digest is `digest`.
+    /// Overrides the `inherited` entries of the previous layer by this layer's own. `digest` is that of `inherited`.
     fn merge(&mut self, mut inherited: Entries, mut digest: u64) {
         if inherited.len() == 0 {
             // Starting from the last result keeps the unchanged parts shared with it, so comparing both stays cheap.

@@ -50,7 +50,7 @@ pub(super) struct ClusterView {
     hosts: OrderedMap<Arc<str>, Arc<CompiledHost>>,
     /// The selected hosts, and their workloads.
     pub(super) selected: Dependencies,
-    /// What hosts were compiled from, besides themselves. If it changes, all are checked.
+    /// The dependencies of the hosts besides their own resources and workloads. If these change, all hosts are checked.
     pub(super) common: Dependencies,
 }
 
@@ -59,16 +59,17 @@ pub(super) struct ClusterView {
 pub(super) struct CompiledHost {
     name: Arc<str>,
     declared: Arc<StoredResource>,
-    /// Ingresses may add ports to an `ExternalName`.
+    /// The numbers of the host's ports. They can change without its resource, because Ingresses add ports to an
+    /// `ExternalName`.
     ports: Vec<u16>,
-    /// Other service entries may add to `declared`.
+    /// The declarations of all service entries that are merged into the host.
     merged: Vec<Arc<Host>>,
     /// The destination rules, and the `PeerAuthentication` policies.
     rules: [Vec<Arc<StoredResource>>; 3],
     workloads: Vec<Arc<StoredResource>>,
     /// The properties of a client that the rules depend on.
     caller: Caller,
-    /// Everything else.
+    /// Everything else that the host was compiled from.
     dependencies: Dependencies,
     pub(super) clusters: Vec<Arc<EncodedResource>>,
     pub(super) endpoints: Vec<Arc<EncodedResource>>,
@@ -215,7 +216,7 @@ impl ClusterView {
         let incremental = earlier
             .and_then(|earlier| Some((earlier.changed_hosts(selection, changes)?, earlier.common.reads.clone())));
         let (names, mut common) = incremental.unwrap_or_else(|| {
-            // The cache still skips the hosts whose inputs are the same.
+            // All hosts are visited, but the cache still skips compiling those whose inputs are unchanged.
             let selected = selection.hosts(inputs, &caller.namespace).into_iter().map(|host| host.name.clone());
             (selected.chain(hosts.keys().map(ToString::to_string)).collect(), ReadSet::default())
         });
@@ -262,7 +263,7 @@ impl ClusterView {
         let mut names = BTreeSet::from_iter(self.selection.differences(selection)?);
         let Dependencies { reads, at, .. } = &self.selected;
         if *selection == HostSelection::All || reads.has_indexed() {
-            // A wildcard rule can affect any host.
+            // A changed wildcard can affect any host, so all hosts count as changed.
             let since = changes.since(*at).filter(|since| since.patterns.is_empty())?;
             names.extend(since.parts.iter().filter_map(host_of).filter(|name| selection.contains(name)).cloned());
         } else {
@@ -278,7 +279,8 @@ fn note_changes(
     changes: &mut BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>,
     [before, now]: [&[Arc<EncodedResource>]; 2],
 ) {
-    // `before` may be of another namespace. The content hash has no key, so a tenant could make two of them equal.
+    // The bytes are compared, because `before` may belong to another namespace. The content hash is not keyed, so a
+    // tenant could make two hashes collide.
     let is_same =
         |(old, new): (&Arc<EncodedResource>, &Arc<EncodedResource>)| Arc::ptr_eq(old, new) || old.body == new.body;
     if before.len() != now.len() || !before.iter().zip(now).all(is_same) {

@@ -27,7 +27,7 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
         let settings = after.snapshot.get(id).and_then(|stored| stored.spec::<RouteSettings>());
         affected.extend(settings.into_iter().flat_map(|one| &one.target_refs).map(|target| target.id(&id.namespace)));
     }
-    // The routes of a delegate are measured with its roots.
+    // The routes of a delegate `VirtualService` count in the quota of its roots, so those are affected too.
     let delegates = written.iter().filter(|id| id.kind == Kind::VirtualService);
     let roots = delegates.flat_map(|id| after.snapshot.attached(id)).map(|root| root.id().clone());
     affected.extend(roots.filter(|root| namespaces.contains(&root.namespace)));
@@ -46,7 +46,8 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
         .collect()
 }
 
-/// The quota is allocated with the service registry. That index must not be built for millions of ports.
+/// Rejects a change that declares too many ports, before the quota is computed. The quota needs the service registry,
+/// which must not be built for millions of ports.
 fn too_many_ports(after: &Snapshot, namespaces: usize, written: &[Id]) -> Option<FieldError> {
     let mut ports = 0;
     let last = written.iter().find(|id| {

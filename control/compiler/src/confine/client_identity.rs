@@ -50,7 +50,7 @@ fn changed_header(policy: &PolicyKind) -> Option<&'static str> {
             AuthProtocol::Http(http) => http.added_headers.iter().find_map(forged),
             AuthProtocol::Grpc => None,
         },
-        // The author chooses the CA, and so the subject that the gateway passes on.
+        // The author of a client certificate policy chooses the CA, and so the subject that the gateway forwards.
         PolicyKind::ClientCertificate(_) => Some("x-forwarded-client-cert"),
         // The author of these kinds chooses no header of a request. There is no wildcard, so that a new kind has to be
         // listed.

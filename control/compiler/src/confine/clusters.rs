@@ -47,7 +47,8 @@ pub(crate) fn confine_host(mesh: &Mesh, host: &Host, rules: &mut Vec<Arc<StoredR
 pub(super) fn misused_identity(snapshot: &Snapshot, stored: &StoredResource) -> Option<Reason> {
     let id = stored.id();
     let is_permitted = |uri: &str| match uri.split('/').collect::<Vec<_>>()[..] {
-        // Any Service may have this identity. Only a grant for all Services covers the empty name.
+        // Any Service of the namespace may have this identity. So the tenant needs a `ReferenceGrant` for all Services
+        // there, and only such a grant covers the empty name.
         [_, _, _, "ns", namespace, "sa", _] => permit(snapshot, id, &Id::new(Kind::Service, namespace, "")).is_ok(),
         _ => false,
     };

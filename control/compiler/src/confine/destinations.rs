@@ -66,8 +66,8 @@ impl Confinement<'_> {
         if host.has_address_limits(self.namespace, self.node_type == NodeType::Gateway) {
             return self.check_client(name);
         }
-        // The cluster has no limits, because a sidecar's workload may call this name by itself. So no other call may be
-        // sent there.
+        // The host's cluster has no address limits, because a sidecar's workload may call that name by itself. So a
+        // tenant's route may send to it only the requests that were addressed to that name.
         let is_called = !call.hosts.is_empty() && call.hosts.iter().all(|called| covers(name, called));
         if is_called && !(host.resolution == Resolution::Passthrough && call.rewrites_host) {
             return Ok(());

@@ -36,9 +36,10 @@ use table::{ANNOTATIONS, KindTable, NGINX_ANNOTATIONS, table};
 pub(super) const FIELD_IGNORED: &str = "FieldIgnored";
 /// The reason of a condition about any other withheld field.
 pub(super) const FIELD_NOT_PERMITTED: &str = "FieldNotPermitted";
-/// Any field may be a protection.
+/// The row for a field that the table does not list. Any such field may protect a route, so it fails closed.
 const UNLISTED: Row = tenants(Reach::Never, "", "it is not among the fields that tenants may use").protection();
-/// The withheld fields that a resource names. A further protection closes all that the resource configures.
+/// The most withheld fields that are recorded by name for one resource. If a further withheld field is a protection,
+/// all that the resource configures is closed.
 const NAMED_FIELDS_MAX: usize = 16;
 
 impl Snapshot {

@@ -54,7 +54,8 @@ pub(crate) struct HostOwners<'a> {
 pub(super) struct Owners<'a> {
     all: &'a HostOwners<'a>,
     host: String,
-    /// The owning Gateway, and the entries of `hosts` that share the host. Each follows the namespace of its Gateway.
+    /// The Istio Gateway that owns the host, and the entries of `hosts` that share it, each with the namespace of its
+    /// Gateway.
     istio: Option<(&'a Id, Vec<(&'a str, &'a str)>)>,
     ingress: Option<HostOwner<'a>>,
     /// The listeners with the most specific hostname. The first of them is the owner.
@@ -83,7 +84,8 @@ impl<'a> HostOwners<'a> {
         let of_istio = |name: &String| {
             let stored = snapshot.get(&gateway_id(name, own))?;
             let (gateway, namespace) = (stored.spec::<Gateway>()?, &*stored.id().namespace);
-            // Istio's Gateway does not name the namespace of its proxies.
+            // Istio's Gateway does not name the namespace of its proxies. They are assumed to be in its own namespace,
+            // if that has a gateway.
             let namespace = mesh.gateway_service_accounts.namespaces().find(|known| *known == namespace);
             let serves: Serves<'a> = Box::new(|_, other| other.shares_proxies_with(gateway));
             Some(Self::new((mesh, namespace.unwrap_or_default()), serves, None, []))
@@ -173,8 +175,9 @@ impl<'a> HostOwners<'a> {
         resource_of(&self.mesh.snapshot, source).map(|stored| &**stored).filter(|stored| self.is_confined(stored))
     }
 
-    /// A class belongs to no namespace, so it also restricts the tenants in the namespace of its proxies. An
-    /// administrator has made a `ConfigMap` the settings of a class.
+    /// Whether the owners of hosts restrict this resource. An `IngressClass` belongs to no namespace, so it restricts
+    /// even the tenants in the namespace of its proxies. A `ConfigMap` is exempt, because an administrator has made it
+    /// the settings of a class.
     pub(super) fn is_confined(&self, stored: &StoredResource) -> bool {
         match stored.id().kind {
             Kind::ConfigMap => false,

@@ -46,7 +46,8 @@ impl<'a> Confinement<'a> {
         }
     }
 
-    /// In a namespace with tenants, a product is sure of a host only if an `EditorGrant` has that host.
+    /// Marks a tenant's API product as confined. In a namespace with tenants, it also lists the product's hosts that no
+    /// `EditorGrant` covers.
     fn confine_product(self, product: &mut ApiProduct, source: &Source) {
         let grants = self.mesh.snapshot.all_in::<EditorGrant>(source.names().0);
         let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
@@ -92,7 +93,8 @@ impl<'a> Confinement<'a> {
     }
 }
 
-/// No request gets past a closed script. Leaving out the later scripts bounds what those beyond a quota cost.
+/// Drops the scripts that follow a closed script, which fails every request. This bounds the cost of the scripts beyond
+/// a quota.
 fn drop_unreachable_scripts(listener: &mut Listener) {
     let mut is_reachable = true;
     listener.filters.retain(|filter| {

@@ -30,7 +30,8 @@ use crate::{
     translate::resource_of,
 };
 
-/// The tenant of each route, by the address of its list. The list is kept, so that no other list gets that address.
+/// Caches the tenant of each route in a list, by the list's memory address. The entry holds the list, so that no other
+/// list gets that address.
 type Tenants<'a> = HashMap<usize, (CompiledRoutes, Authors<'a>)>;
 
 /// The logins whose cookies browsers send to each name or wildcard.
@@ -97,11 +98,12 @@ impl<'a> HostOwners<'a> {
             let covering = || covering_names(name).find_map(|wider| wildcards.get(&wider));
             let Some(Some(wildcard)) = (!table.contains(name)).then(covering).flatten() else { continue };
             let mut host = VirtualHost { domains: vec![name.clone()], ..wildcard.clone() };
-            // The copies count in the quota of fallbacks.
+            // The routes that are copied from the wildcard count in the quota for fallback routes.
             for list in host.lists.iter_mut().filter(|list| list.origin == Origin::Own) {
                 list.origin = Origin::Fallback;
             }
-            // Below a wildcard that was added, a name needs a virtual host to keep the routes that it admits.
+            // If a covering wildcard has just got its own virtual host, this name needs one too. Otherwise it would
+            // lose the routes that only its own owners admit.
             if self.confine_host(&mut host, true, &mut tenants)
                 || claiming_names(name).any(|wider| added.contains(&wider))
             {
@@ -120,7 +122,8 @@ impl<'a> HostOwners<'a> {
         let mut is_changed = false;
         for list in lists {
             let is_named = !is_copy && list.origin != Origin::Fallback;
-            // The Ingresses of a host are merged, so they have been admitted before.
+            // An Ingress that names the host needs no check: ownership was checked when the host's Ingresses were
+            // merged.
             let is_kept =
                 |one: &StoredResource| is_named && one.id().kind == Kind::Ingress || owners.admit(one, is_named);
             let routes = list.routes.len();

@@ -30,8 +30,9 @@ use crate::{
 use measure::RouteLoader;
 use regexes::RegexBudget;
 
-/// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has
-/// a cache of up to [`types::Substitution::CACHE_BYTES`].
+/// The quota for the routes of one namespace. Matches are limited because an Envoy may try all matches of a host on one
+/// request, while the other requests of its worker wait. Rewrites are limited because each has a cache of up to
+/// [`types::Substitution::CACHE_BYTES`].
 pub(super) const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024, matches: 10_000, regex_matches: 256 };
 /// Beyond this sum, the further resources of a namespace are not even measured. That bounds the work of the control
 /// plane.

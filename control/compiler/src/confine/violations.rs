@@ -86,7 +86,8 @@ pub(crate) fn closed_routes<'a>(translator: &Translator<'a>, stored: &'a StoredR
             .iter()
             .filter_map(|route| if let Action::Closed(closed) = &route.action { Some(closed) } else { None });
         let of_backends = routes.backends().filter(|backend| backend.weight > 0).filter_map(Backend::closed);
-        // A rule without a backend has no code. Its author wants it to fail.
+        // A rule without a backend is closed without a reason code. It is not reported, because its author wants it to
+        // fail.
         let faults = of_routes
             .chain(of_backends)
             .filter(|closed| closed.cause == Cause::Unenforceable || !closed.reason.code.is_empty());
@@ -107,7 +108,8 @@ fn configures_other_namespaces(mesh: &Mesh, stored: &StoredResource) -> bool {
         Spec::ServiceEntry(entry) => is_exported(&entry.export_to),
         Spec::DestinationRule(rule) => {
             let hosts = mesh.registry.named(&stored.fqdn(&rule.host));
-            // An editor's rule has a host of the editor, also while its Service does not exist yet.
+            // An editor's DestinationRule always counts as being for one of its own hosts, even if the Service does not
+            // exist yet.
             let has_own_host =
                 stored.is_by_editor || rule.host.starts_with('*') || hosts.iter().any(|host| host.namespace() == own);
             has_own_host && rule.selector().is_none() && is_exported(&rule.export_to)

@@ -57,8 +57,8 @@ impl<'a> Confinement<'a> {
         hosts.into_iter().map(Confined).collect()
     }
 
-    /// `None` for the routes of the compiler and of an `IngressClass`. They are in every copy, because they may block a
-    /// client or a path.
+    /// The resource that a route comes from. `None` for the routes of the compiler and of an `IngressClass`, which stay
+    /// in every copy because they may block a client or a path.
     fn author_of(self, route: &CompiledRoute) -> Option<&'a StoredResource> {
         let stored = resource_of(&self.mesh.snapshot, &route.source)?;
         (stored.id().kind != Kind::ConfigMap).then_some(stored)

@@ -54,7 +54,8 @@ pub(super) struct DescribedService<'a> {
     host: &'a Host,
     /// The namespace of the proxies whose policies are described: those of its workloads, or a gateway.
     namespace: &'a str,
-    /// The labels of those proxies. Without workloads, those that it selects them by.
+    /// The labels of the proxies whose policies are described. For a service without workloads, its selector stands in
+    /// for them.
     labels: Vec<&'a BTreeMap<String, String>>,
     by_host: &'a RoutesByHost,
     incoming: OnceCell<Vec<HttpRoute>>,

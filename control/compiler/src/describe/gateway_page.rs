@@ -47,7 +47,7 @@ pub struct GatewayDescription {
     pub faults: Vec<ResourceDescription>,
     /// The certificates that it presents. Those that expire first come first.
     pub certificates: Vec<CertificateDescription>,
-    /// By listener and host. A request gets the first route of its host that matches.
+    /// The routes, by listener and host. A request gets the first route of its host that matches.
     pub routes: Vec<RouteDescription>,
     /// Whether more routes match the filter than are listed.
     pub has_more_routes: bool,
@@ -99,7 +99,7 @@ pub struct RouteDescription {
     pub resource: Option<LinkedResource>,
     /// Its label in the proxies' metrics, which is the same on all hosts and ports. Empty if it has none.
     pub label: String,
-    /// In the order in which the proxy applies them.
+    /// The route's policies, in the order in which the proxy applies them.
     pub policies: Vec<PolicyDescription>,
 }
 
@@ -307,13 +307,14 @@ impl<'a> View<'a> {
         let mut shown: Vec<_> = models(virtual_host)
             .filter(|route| self.sees(&route.source) && self.selects(&host, &route.source))
             .collect();
-        // The proxy redirects before it looks at any route.
+        // A host that requires HTTPS shows only its redirect, because the proxy redirects before it looks at any route.
         let redirect = Redirect { status: 301, scheme: "https".to_owned(), ..Redirect::default() };
         let redirect = HttpRoute::new("", Action::Redirect(redirect));
         if virtual_host.requires_https && (!shown.is_empty() || host.contains(self.filter)) {
             shown = vec![&redirect];
         }
-        // A gateway ranks each match of a rule by itself. Those that are still neighbours become one route again.
+        // A gateway orders each match of a rule separately. Matches of one rule that are still adjacent are shown as
+        // one route.
         let rules = shown.chunk_by(|left, right| {
             left.source == right.source && left.policies == right.policies && left.action == right.action
         });

@@ -95,7 +95,8 @@ fn effective<'a>(policies: &'a [Policy], following: &'a [Policy]) -> impl Iterat
     })
 }
 
-/// `None` for a filter that only enforces the policies of routes, or that no resource configures.
+/// Describes a listener's filter. `None` for a filter that only enforces the policies of routes, or that no resource
+/// configures.
 fn of_filter(Filter { source, traffic: _, kind, closed }: &Filter) -> Option<Step<'_>> {
     let dry_run = |is_dry_run, effect: String| if is_dry_run { format!("dry run: {effect}") } else { effect };
     let (name, effect) = match &**kind {
@@ -107,7 +108,8 @@ fn of_filter(Filter { source, traffic: _, kind, closed }: &Filter) -> Option<Ste
                 AccessAction::Allow => ("Authorization", "allows".to_owned()),
             };
             let matched = match &policy.rules[..] {
-                // The `ALLOW` policies of a listener act as one, so this one does not deny what a later one allows.
+                // The `ALLOW` policies of a listener act as one. So a policy without rules does not deny what another
+                // one allows.
                 [] if policy.action == AccessAction::Allow => "only what other policies allow",
                 [] => "nothing",
                 rules if rules.iter().any(|rule| rule.caller.is_always() && rule.request.is_always()) => "everything",
@@ -142,7 +144,8 @@ fn of_filter(Filter { source, traffic: _, kind, closed }: &Filter) -> Option<Ste
     Some(Step { stage: Stage::Filter(kind.filter_type()), name, effect, source })
 }
 
-/// `None` for a policy that turns its kind off, and for one that only supports another policy.
+/// Describes a route's policy. `None` for a policy that turns its kind off, and for one that only supports another
+/// policy.
 fn of_policy(Policy { source, kind }: &Policy) -> Option<Step<'_>> {
     let (name, effect) = match &**kind {
         PolicyKind::Login(login) => ("Login", format!("at {}", login.issuer)),

@@ -12,8 +12,8 @@ use crate::{
     translate::{Translator, is_from},
 };
 
-/// Each host, paired with each resource that has a route for it or to it. `None` is only the lower bound of a search.
-/// A map for each host would take a whole node of the tree, even for one resource.
+/// Each host, paired with each resource that has a route for it or to it. `None` is only the lower bound of a range
+/// query. Pairs take less memory than a map for each host, which would need a whole tree node even for one resource.
 pub(super) type RoutesByHost = OrderedMap<(String, Option<Id>), usize>;
 
 /// The resources with a route for `host` or to it.
@@ -89,7 +89,7 @@ pub(super) fn label(route: &HttpRoute, resource: impl Display) -> String {
     route.index.map_or_else(|| route.name.clone(), |index| route_label(&resource.to_string(), index))
 }
 
-/// A closed backend keeps its share, and is not listed.
+/// The destinations of a route, with their percentages. A closed backend is not listed, but counts in the total.
 fn destinations(mesh: &Mesh, id: &Id, backends: &[Backend]) -> Vec<DestinationDescription> {
     let total: f64 = backends.iter().map(|backend| f64::from(backend.weight)).sum();
     let describe = |backend: &Backend| {
@@ -114,7 +114,8 @@ fn version(mesh: &Mesh, id: &Id, host: &str, subset: &str) -> String {
     found.and_then(|found| found.labels.get("version").cloned()).unwrap_or_default()
 }
 
-/// What the route at `position` gets. The traffic of earlier routes never reaches it.
+/// Describes in words which traffic the route at `position` matches. A catch-all after other routes gets "all other"
+/// traffic.
 pub(super) fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, position: usize) -> String {
     let matches: Vec<_> = matches.map(|conditions| conditions.join(" and ")).collect();
     if matches.iter().all(|text| !text.is_empty()) {

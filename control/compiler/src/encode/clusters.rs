@@ -84,7 +84,7 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
     let mut cluster = Cluster {
         outlier_detection: limits::outlier_detection(policy, caller),
         health_checks: check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
-        // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
+        // Without this setting, Envoy keeps a workload that has deregistered, as long as it passes the health checks.
         ignore_health_on_host_removal: check.is_some(),
         metadata: Some(Metadata {
             typed_filter_metadata: tcp::metadata(policy),
@@ -93,7 +93,8 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
         ..pool.cluster(destination.name(), &snapshot.mesh_config)
     };
     set_dns_records(&mut cluster, destination);
-    // Only a gateway limits the bodies that it sends to other workloads. An upgrade must not exempt them as gRPC.
+    // Marks a gateway's cluster that upgrades HTTP/1.1 to HTTP/2, so that its requests are not exempted from the body
+    // limit as gRPC. Only a gateway limits the bodies that it sends to other workloads.
     if caller.is_gateway && matches!(destination.port.protocol, Protocol::Http) && protocol.is_http2() {
         let own = cluster.metadata.get_or_insert_default().filter_metadata.entry(DISCOVERY_METADATA.to_owned());
         own.or_default().fields.insert(H2_UPGRADE_KEY.to_owned(), string_value("true"));
@@ -144,7 +145,7 @@ fn set_dns_records(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
         return;
     };
     let headless = service.is_headless().then(|| ("headless", string_value("true")));
-    // The cluster's DNS cannot follow an alias to a host that only the mesh has.
+    // An ExternalName is not left to Kubernetes' DNS, which cannot follow an alias to a host that only the mesh has.
     let is_from_kubernetes = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
     let cluster_dns =
         (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, string_value("true")));
@@ -262,7 +263,7 @@ pub(crate) fn inbound(
         ..SocketAddress::default()
     };
     Cluster {
-        // Loopback has no second IPv6 address.
+        // Only IPv4 gets a separate source address, because IPv6 has no second loopback address.
         upstream_bind_config: app
             .is_ipv4()
             .then(|| BindConfig { source_address: Some(source), ..BindConfig::default() }),
@@ -288,7 +289,7 @@ pub(crate) fn passthrough(mesh: &MeshConfig) -> Cluster {
 /// The cluster type of a dynamic forward proxy.
 fn dynamic_forward_proxy() -> ClusterDiscoveryType {
     let config = PassthroughConfig {
-        // Envoy requires it for a cluster without TLS.
+        // Envoy requires this option for a dynamic forward proxy cluster without TLS.
         allow_insecure_cluster_options: true,
         cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
         ..Default::default()

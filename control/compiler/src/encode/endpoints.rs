@@ -124,7 +124,8 @@ pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAs
             continue;
         }
         if (spans_clusters || zone_aware.is_some()) && !host.is_ready(workload) {
-            // Otherwise each rolling update would make a share of the calls fail over to other clusters or zones.
+            // An unready endpoint gets the last priority. Among the ready ones, it would make a share of the calls fail
+            // over to other clusters or zones in each rolling update.
             tier = usize::MAX;
         } else if policy.has_locality_setting() {
             // As in Istio, the locality setting of a destination rule replaces the Service's `trafficDistribution`.
@@ -170,8 +171,9 @@ fn add_zones(
         return add_priorities(endpoints, [regions].into_iter(), None);
     };
     if !policy.detects_failures() {
-        // No call would reach the next priority after a zone has crashed. But the built-in proxy skips unreachable
-        // endpoints within a priority, so each zone stays there with the smallest share.
+        // Without outlier detection or health checks, no call would fail over to the next priority after a zone has
+        // crashed. But the built-in proxy skips unreachable endpoints within a priority, so each zone stays in this one
+        // with at least the smallest share.
         for share in shares.values_mut() {
             *share = (*share).max(1);
         }
@@ -225,7 +227,7 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
         if let Some(cluster) = &own_cluster {
             set_hostname(&mut endpoint, &hostname(id, workload), cluster);
         }
-        // It stays an endpoint, so that callers of its address know its identity.
+        // An unready workload stays an endpoint, marked unhealthy, so that callers of its address know its identity.
         if !host.is_ready(workload) {
             endpoint.health_status = HealthStatus::Unhealthy.into();
         }
@@ -349,7 +351,8 @@ pub(crate) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String>
     }
     let workloads = host.endpoints().into_iter().map(|(_, workload)| workload);
     let workloads = workloads.chain(host.terminating().map(|(_, workload)| workload));
-    // A gateway has the label with another value. It presents its mesh certificate on ports with `ISTIO_MUTUAL`.
+    // Any value of the `tlsMode` label counts. A gateway has another value than a sidecar, but presents its mesh
+    // certificate on ports with `ISTIO_MUTUAL`.
     let with_mtls =
         workloads.filter(|workload| workload.labels.contains_key(TLS_MODE_LABEL) || workload.has_istio_sidecar());
     let namespace = host.namespace();

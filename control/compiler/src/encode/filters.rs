@@ -89,7 +89,8 @@ pub(super) fn encode<'a>(filters: impl Iterator<Item = &'a Filter>, place: Filte
                 FilterKind::Script(script) => encoded.push(scripts::encode(source, script, closed.as_ref(), client)),
                 FilterKind::RateLimit(limit) => merged.limits.push((source, limit)),
                 FilterKind::ApiProduct(product) => merged.products.push(api_products::product(source, product)),
-                // The kinds above know what they apply to while they are closed. All others deny everything then.
+                // The filter kinds above handle being closed themselves, and fail only the traffic that they apply to.
+                // Any other closed filter denies everything.
                 _ if closed.is_some() => encoded.push(deny_all(level, "closed-filter")),
                 FilterKind::ApiHeaders => encoded.extend(gateway_trust::api_header_filters(place)),
                 FilterKind::Compression(settings) => encoded.extend(compression::encode(settings)),

@@ -85,7 +85,8 @@ pub(crate) fn server_names(listener: &Confined<Listener>, context: &MeshContext,
 fn merge_ports(mut ports: Vec<(Option<u16>, wire::Listener)>) -> Option<wire::Listener> {
     let (_, mut merged) = ports.remove(ports.iter().position(|(port, _)| port.is_none())?);
     for (port, own) in ports.into_iter().filter_map(|(port, own)| Some((port?, own))) {
-        // The client of a server-first protocol waits for this timeout.
+        // The merged listener gets the shortest detection timeout, because the client of a server-first protocol has to
+        // wait for it.
         let timeouts = merged.listener_filters_timeout.into_iter().chain(own.listener_filters_timeout);
         merged.listener_filters_timeout = timeouts.min_by_key(|timeout| (timeout.seconds, timeout.nanos));
         for mut chain in own.filter_chains {

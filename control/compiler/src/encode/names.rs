@@ -23,11 +23,11 @@ pub(crate) fn cluster_of(Destination { source, host, port, endpoints }: &Destina
         Endpoints::All => outbound_cluster(*port, "", host),
         Endpoints::Subset(name) => outbound_cluster(*port, name, host),
         Endpoints::Version(version) => outbound_cluster(*port, &format!("{VERSION_SUBSET_PREFIX}{version}"), host),
-        // The subset of a `DestinationRule` has no dot in its name.
+        // This subset name cannot collide with a subset of a `DestinationRule`, which has no dot.
         Endpoints::Udp => ClusterName::Outbound { port: *port, subset: "protocol.udp", host }.to_string(),
         Endpoints::Dns { has_tls, limits } => {
-            // No subset of a `DestinationRule` can have these names. The limits differ between tenants, so each has its
-            // own cluster.
+            // The dots keep these subset names apart from those of a `DestinationRule`. The address limits differ
+            // between tenants, so each tenant's namespace has its own cluster.
             let mut subset = vec!["auth-url", if *has_tls { "https" } else { "http" }];
             subset.extend(limits.as_ref().and(source.resource.as_ref()).map(|resource| resource.namespace.as_str()));
             ClusterName::Outbound { port: *port, subset: &subset.join("."), host }.to_string()

@@ -20,6 +20,7 @@ pub(crate) fn send(cluster: &mut Cluster, version: ProxyProtocolVersion) {
         ..Default::default()
     };
     cluster.transport_socket = Some(transport_socket("envoy.transport_sockets.upstream_proxy_protocol", &outer));
-    // Without the match for all other endpoints, they get the cluster's own socket.
+    // Remove the catch-all transport socket match, so that endpoints without auto mTLS use the cluster's own socket,
+    // which sends the header.
     cluster.transport_socket_matches.retain(|one| one.r#match.as_ref().is_some_and(|labels| !labels.fields.is_empty()));
 }

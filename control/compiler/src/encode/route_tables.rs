@@ -100,7 +100,7 @@ pub(crate) fn settings(name: String) -> RouteConfiguration {
     RouteConfiguration {
         name,
         ignore_port_in_host_matching: true,
-        // Clients must not spoof these headers, and applications must not see them.
+        // Istio's peer metadata headers are removed. Clients must not spoof them, and applications must not see them.
         request_headers_to_remove: PEER_METADATA_HEADERS.map(str::to_owned).into(),
         max_direct_response_body_size_bytes: number(DIRECT_BODY_BYTES_MAX),
         validate_clusters: boolean(false),

@@ -45,8 +45,8 @@ pub(crate) struct RouteDefaults {
 
 /// The requests of a route that one of Envoy's routes can serve.
 struct Share<'a> {
-    /// Envoy draws one random number for each request, so the fraction includes the earlier shares. `None` for the last
-    /// share.
+    /// The `runtime_fraction` of this share. It includes the earlier shares, because Envoy draws one random number for
+    /// each request. `None` for the last share.
     fraction: Option<Fraction>,
     /// The policies of its backends that a weighted cluster does not carry.
     policies: Vec<&'a Policy>,
@@ -54,7 +54,7 @@ struct Share<'a> {
 }
 
 enum Outcome<'a> {
-    /// Each backend has a destination and a weight.
+    /// Weighted clusters. Each backend has a destination and a weight.
     Weighted(Vec<&'a Backend>),
     Forward(&'a Destination),
     Redirect(&'a Redirect),
@@ -118,8 +118,8 @@ fn split<'a>(backends: &'a [Backend], route_policies: &[Policy]) -> Vec<Share<'a
     let weight = |group: &[&Backend]| group.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
     let has_checks = backends.iter().flat_map(|backend| &backend.policies).any(|policy| policy.kind.restricts_access());
     let (backends, drained): (Vec<_>, Vec<_>) = backends.iter().partition(|backend| backend.weight > 0);
-    // A backend with weight 0 may still have open streams. Its empty share tells the proxy which checks those have to
-    // pass.
+    // A backend with weight 0 may still have open streams. It keeps a route for 0 % of the requests, which tells the
+    // proxy what access checks those streams have to pass.
     let drained = drained.into_iter().filter(|_| has_checks).filter_map(|backend| {
         let outcome = Outcome::Forward(backend.destination()?);
         Some(Share { fraction: Some(Fraction(0)), policies: backend.policies.iter().collect(), outcome })

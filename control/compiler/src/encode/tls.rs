@@ -86,7 +86,8 @@ pub(crate) fn upstream(
     secrets: MeshSecrets<'_>,
 ) -> TransportSocket {
     let mut sni = if accept.accepts_control_plane() { STORE_SNI.to_owned() } else { server_name };
-    // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
+    // The names of a subset and its host can add up to more than the longest valid SNI, and Envoy would reject the
+    // cluster.
     sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
     let names = match accept {
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
@@ -95,7 +96,7 @@ pub(crate) fn upstream(
     let common_tls_context = Some(common(names, client_alpn(protocol), secrets));
     transport_socket(
         "envoy.transport_sockets.tls",
-        // Envoy does not verify the certificate of a resumed session again.
+        // Session resumption is off, because Envoy does not verify the certificate of a resumed session again.
         &UpstreamTlsContext { common_tls_context, sni, max_session_keys: number(0), ..Default::default() },
     )
 }
@@ -117,11 +118,12 @@ pub(crate) fn origination(
     host: &str,
     protocol: Protocol,
 ) -> TransportSocket {
-    // A wildcard certificate is valid for this name.
+    // A wildcard host becomes a concrete name, for which a wildcard certificate is valid.
     let concrete = |name: &str| name.replacen('*', "any", 1);
     let host = concrete(host);
     let mut names = settings.subject_alt_names.clone();
-    // Istio accepts any name if there is an `sni`.
+    // Without `subjectAltNames`, the certificate must have the host or the `sni`. Istio accepts any name if there is an
+    // `sni`.
     if names.is_empty() {
         names.push(host.clone());
         names.extend(Some(settings.sni.clone()).filter(|sni| !sni.is_empty() && *sni != host));
@@ -203,7 +205,8 @@ pub fn roots_secret(roots: &str, crls: &str) -> Secret {
     let context = CertificateValidationContext {
         trusted_ca: inline(roots.into()),
         crl: has_crls.then(|| inline(crls.into())).flatten(),
-        // Otherwise Envoy also needs a CRL of each root, whose key is on one member only or offline.
+        // Only the leaf is checked against CRLs. Envoy would otherwise also need a CRL of each root CA, whose key is on
+        // one member only or offline.
         only_verify_leaf_cert_crl: has_crls,
         ..Default::default()
     };
@@ -257,7 +260,7 @@ fn common(
     alpn_protocols: Vec<String>,
     secrets: MeshSecrets<'_>,
 ) -> CommonTlsContext {
-    // Without a source, a secret is part of the proxy's bootstrap configuration.
+    // A secret without an SDS config source is read from the proxy's bootstrap configuration.
     let own = |name: &str| SdsSecretConfig {
         name: name.to_owned(),
         sds_config: secrets.directory.map(|directory| file(directory, name)),

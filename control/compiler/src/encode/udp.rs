@@ -37,7 +37,7 @@ pub(super) fn cluster(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> 
         },
     };
     cluster.metadata = Some(clusters::service_metadata(&[host], ""));
-    // Envoy's default circuit breaker bounds the sessions of a cluster to 1,024.
+    // Without circuit breakers of its own, the cluster gets Envoy's default, which bounds its UDP sessions to 1,024.
     cluster.circuit_breakers = None;
     if let Some(addresses) = addresses.filter(|_| host.external_name().is_some()) {
         if !proxy.client.has(Feature::AddressLimits) {

@@ -12,9 +12,9 @@ pub fn affected_agents(before: &Mesh, after: &Mesh) -> Option<BTreeSet<String>> 
     let mut namespaces = BTreeSet::new();
     for part in after.changes.since(before.changes.generation())?.parts {
         match part {
-            // An entry may name a proxy of another namespace.
+            // A `RegistrationEntry` may name a proxy of another namespace, so its change affects all namespaces.
             Read::Kind(Kind::RegistrationEntry) => return None,
-            // A probe may name the port of a service.
+            // Services count too, because the readiness probe of a `WorkloadGroup` may name the port of a service.
             Read::KindIn(Kind::HostGrant | Kind::WorkloadGroup | Kind::Service | Kind::ServiceEntry, namespace) => {
                 namespaces.insert(namespace);
             }

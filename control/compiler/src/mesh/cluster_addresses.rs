@@ -25,7 +25,7 @@ pub(crate) enum AddressRole {
 /// The index of the cluster's addresses. Each map has reference counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterAddresses {
-    /// The owner is `None` only in the lower bound of a search.
+    /// Each address with each of its owners. The owner is `None` only in the lower bound of a range query.
     owners: OrderedMap<(IpAddr, Option<(AddressRole, Id)>), usize>,
     /// The first three octets of all IPv4 addresses but external IPs. They change far less often than the addresses.
     blocks: OrderedMap<[u8; 3], usize>,

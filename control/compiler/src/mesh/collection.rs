@@ -17,8 +17,8 @@ pub struct Collection<K: Ord, V = ()> {
     /// The generation of the configuration that the results were computed from.
     generation: u64,
     entries: OrderedMap<K, Arc<Entry<V>>>,
-    /// The fingerprint of each read, with its reader. A collision only repeats a computation. `None` is only the lower
-    /// bound of a search.
+    /// The hash of each dependency, with the key of a result that has read it. A hash collision only repeats a
+    /// computation. The key is `None` only in the lower bound of a range query.
     readers: OrderedMap<(u64, Option<K>), ()>,
     /// The read sets that have indexes of their own. Each change is looked up in each of them.
     indexed: OrderedMap<K, ReadSet>,

@@ -183,7 +183,8 @@ impl RulesByHost {
             return Vec::new();
         }
         let applies = |stored: &StoredResource| is_visible(stored, client) && applies(stored);
-        // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
+        // A rule that the root namespace exports is a default for the mesh. So it has the lowest precedence even for
+        // the gateways in the root namespace.
         let is_own = |stored: &StoredResource| client != ROOT_NAMESPACE || !is_visible(stored, owner);
         let rules = self
             .within(client, host, |stored| applies(stored) && is_own(stored))
@@ -205,7 +206,7 @@ impl RulesByHost {
         if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(applicable) {
             return Some(exact);
         }
-        // `*` sorts before all letters.
+        // The wildcard hosts are adjacent in the map, because `*` sorts before all letters.
         let patterns = self.0.from(&(namespace.to_owned(), "*".to_owned()));
         let patterns = patterns.take_while(|((of, pattern), _)| of == namespace && pattern.starts_with('*'));
         let covering = patterns

@@ -123,7 +123,8 @@ fn entry(service: &Service, address: &str, ports: &[EndpointPort], pod: Option<&
         Some((name.clone(), ports.iter().find(|port| port.name == own.name)?.port))
     });
     let mut base = pod.cloned().unwrap_or_default();
-    // The list decides the ports and the readiness. With these labels, the pod would.
+    // The `EndpointSlice` or `Endpoints` decides the ports and the readiness. The pod's UID and state labels are
+    // removed, since the pod would decide both if they stayed.
     base.labels.retain(|label, _| ![UID_LABEL, STATE_LABEL].contains(&label.as_str()));
     WorkloadEntry { address: address.to_owned(), ports: ports.collect(), ..base }
 }

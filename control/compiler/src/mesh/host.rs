@@ -281,7 +281,8 @@ impl Host {
 }
 
 impl Snapshot {
-    /// The attachments of the resource that declares a host, without Ingresses. They count as a part of the host.
+    /// The routes and policies that attach to the resource which declares a host, without Ingresses. The lookup is
+    /// recorded as a dependency on the host.
     pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&StoredResource> {
         record_read(|| Read::Host(host.name.clone()));
         let mut attached = self.attachments.of(host.stored.id());
@@ -295,7 +296,7 @@ impl Snapshot {
         attached.filter(|stored| stored.id().kind == Kind::Ingress)
     }
 
-    /// The attachments of `parent`, which count as a part of a host's workloads.
+    /// The resources that attach to `parent`. The lookup is recorded as a dependency on the workloads of `host`.
     pub(super) fn attached_to_workloads(&self, host: &Host, parent: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::Workloads(host.name.clone()));
         self.attachments.of(parent)

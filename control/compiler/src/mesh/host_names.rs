@@ -17,7 +17,8 @@ use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_ho
 /// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostNames {
-    /// See [`Self::domains`]. Each follows a namespace that it is exported to, or `*`.
+    /// The entries of [`Self::domains`], as pairs of a namespace that the domain is exported to, or `*`, and the
+    /// domain.
     domains: OrderedMap<(String, String), usize>,
     wildcards: OrderedMap<String, usize>,
     /// Keyed by the namespace of the resources, then by host.
@@ -166,7 +167,7 @@ fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
     let service = host.strip_suffix(domain.as_str()).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
     match service {
         Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{domain}")],
-        // The same for the services of other clusters.
+        // The services of other clusters also get one wildcard for each namespace.
         None => match host.split('.').collect::<Vec<_>>()[..] {
             [_, namespace, peer, "mesh"] => vec![format!("*.{namespace}.{peer}.mesh")],
             [_, namespace, _, _, _] if is_in_clusterset(&host) => vec![clusterset_host("*", namespace)],

@@ -143,7 +143,8 @@ impl Host {
         let resolves_host = |entry: &ServiceEntry| entry.endpoints.is_empty() && entry.workload_selector.is_none();
         let fit_one_cluster = match self.resolution {
             Resolution::Static => true,
-            // A logical DNS cluster has one endpoint.
+            // A logical DNS cluster has only one endpoint, so two service entries merge only if their endpoints are the
+            // same.
             Resolution::DnsRoundRobin => {
                 own.endpoints == theirs.endpoints && own.workload_selector == theirs.workload_selector
             }

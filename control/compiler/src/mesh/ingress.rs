@@ -143,7 +143,8 @@ pub(crate) fn is_named(snapshot: &Snapshot, name: &str) -> bool {
 /// The DNS names whose Ingresses have changed. Without `changed`, all names that Ingresses have.
 pub(crate) fn changed_names(snapshot: &Snapshot, changed: Option<&ChangeSet>) -> BTreeSet<Arc<str>> {
     let name_of = |key: &Id| keys_of(&key.name).contains(key).then(|| Arc::from(&*key.name));
-    // The caller has to ask again after each change of an Ingress, so this read counts in both cases.
+    // Listing the Ingresses records a dependency on all of them. The caller needs that dependency even if `changed` is
+    // given, to run again after each change of an Ingress.
     let all = snapshot.all::<Ingress>();
     match changed {
         None => {

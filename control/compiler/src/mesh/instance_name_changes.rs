@@ -64,7 +64,7 @@ impl Mesh {
                 }
                 continue;
             }
-            // A workload's name may be too long for a DNS label.
+            // A workload whose name is too long for a DNS label gets no `InstanceName`.
             let [errors, _] = name.validate();
             if errors.is_empty() {
                 changes.created.push(name);

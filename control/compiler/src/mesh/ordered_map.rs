@@ -85,7 +85,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        // `imbl` would copy the path to a missing key, too.
+        // The key is looked up first, because `imbl` would copy the shared tree nodes even for a missing key.
         if self.0.contains_key(key) {
             self.0.remove(key);
         }

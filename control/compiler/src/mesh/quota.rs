@@ -46,7 +46,7 @@ pub(crate) struct Measurement {
     pub(crate) protects: bool,
     /// The regular expressions of the routes. They are only parsed, so `served` and `closed` lack their compiled size.
     pub(crate) regexes: BTreeMap<(RegexUse, String), RegexCopies>,
-    /// Set for a resource without routes.
+    /// The cost of a resource without routes. `None` for any other resource.
     pub(crate) usage: Option<Usage>,
 }
 

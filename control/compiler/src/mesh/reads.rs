@@ -105,7 +105,8 @@ impl Read {
     }
 }
 
-/// So many reads that a [`ReadSet`] refers to them, and does not copy them. A change is looked up in their index.
+/// A set of dependencies that is too large to be copied into a [`ReadSet`], which refers to it instead. Each change is
+/// looked up in the set's own index.
 pub(crate) trait IndexedReads: Debug + Send + Sync {
     /// Whether any of the reads has changed.
     fn is_affected_by(&self, changed: &ChangeSet) -> bool;
@@ -155,7 +156,8 @@ impl Record {
 
 /// Records that the running computation reads something.
 pub(crate) fn record_read(read: impl FnOnce() -> Read) {
-    // This function is compiled for each of its callers, so it leaves the thread-local to two plain ones.
+    // This generic function is compiled for each of its callers. To keep it small, two non-generic functions access the
+    // thread-local.
     if is_recording() {
         insert_read(read());
     }
@@ -255,7 +257,7 @@ pub struct Changes {
     /// The generation of the last full invalidation.
     all: u64,
     parts: OrderedMap<Arc<Read>, u64>,
-    /// The same parts, in the order of their generations. `None` is only the lower bound of a search.
+    /// The changed parts of the configuration, ordered by generation. `None` is only the lower bound of a range query.
     log: OrderedMap<(u64, Option<Arc<Read>>), ()>,
     /// The generation in which the hosts that a wildcard covers last changed.
     patterns: BTreeMap<String, u64>,

@@ -49,7 +49,7 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
         let id = stored.id();
         named.extend(direct_references(mesh, stored));
         for name in credential_names(stored) {
-            // Istio looks for them in the namespace of each proxy.
+            // Istio looks for the Secret of a `credentialName` in the namespace of each proxy.
             for namespace in mesh.gateway_service_accounts.namespaces().chain([id.namespace.as_str()]) {
                 named.insert(Id::new(Kind::Secret, namespace, name));
                 named.insert(Id::new(Kind::Secret, namespace, &format!("{name}-cacert")));

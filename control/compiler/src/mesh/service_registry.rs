@@ -274,7 +274,7 @@ impl ServiceRegistry {
 
     /// Like [`Self::find`], but follows aliases.
     pub(crate) fn resolve(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
-        /// Aliases may form a cycle.
+        /// The most aliases that are followed, since they may form a cycle.
         const STEPS_MAX: usize = 8;
         std::iter::successors(self.find(name, client_namespace), |host| {
             let name = host.external_name()?;

@@ -185,7 +185,8 @@ impl Snapshot {
     fn set_kubernetes_domain(&mut self, domain: ClusterDomain) {
         if domain != self.kubernetes_domain {
             self.kubernetes_domain = domain;
-            // The Namespace is about to be replaced, and would set its old domain again.
+            // The stored `kube-system` Namespace is about to be replaced. It is removed now, because storing all
+            // resources again would restore its old domain.
             self.take_readable(&Id::new(Kind::Namespace, "", KUBE_SYSTEM));
             self.set_mesh_config(MeshConfig::clone(&self.mesh_config));
         }
@@ -197,7 +198,8 @@ impl Snapshot {
         self.mesh_config = Arc::new(mesh_config);
         if domain != self.domain {
             self.domain = domain;
-            // Each resource has the domain. That of the `MeshConfig` is about to be replaced, and would set them again.
+            // Each stored resource has a copy of the cluster domain, so all are stored again. The `MeshConfig`'s
+            // resource is skipped: it is about to be replaced, and would restore the old settings.
             let others: Vec<_> =
                 self.iter().filter(|stored| !config_map::is_mesh_config(stored.id())).cloned().collect();
             for stored in others {

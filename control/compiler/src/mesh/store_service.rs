@@ -27,7 +27,8 @@ use super::{ChangedResource, Host, Snapshot, destination_rules::Policy};
 const PORT: u32 = 2379;
 /// The name declares the protocol. So proxies also forward the HTTP/1.1 requests for the JSON gateway by HTTP/2.
 const PORT_NAME: &str = "http2";
-/// It leaves time to try another member within etcdctl's default timeout of five seconds.
+/// The timeout for connecting to a member. It leaves time to try another within etcdctl's default timeout of five
+/// seconds.
 const CONNECT_TIMEOUT: GoDuration = GoDuration(Duration::from_secs(2));
 /// The interval and the timeout of HTTP/2 pings. They end the calls that wait for a frozen member.
 const KEEPALIVE: GoDuration = GoDuration(Duration::from_secs(5));

@@ -36,8 +36,8 @@ impl<'a> TenantAddresses<'a> {
             let entry = stored.spec::<ServiceEntry>().filter(|_| is_by_tenant(&mesh.snapshot, stored));
             let written =
                 workloads.iter().chain(listed).filter(|one| !one.is_by_workload && is_by_tenant(&mesh.snapshot, one));
-            // Admission keeps the labels of a pod from a `WorkloadEntry`. An inline endpoint can have them, so they do
-            // not count there.
+            // A `WorkloadEntry` with the labels of a pod is a real pod, because admission rejects those labels from
+            // users. An inline endpoint can forge them, so its address is always checked.
             let chosen = written.filter_map(|one| one.spec::<WorkloadEntry>()).filter(|one| !one.is_pod());
             let chosen = chosen.chain(entry.into_iter().flat_map(|entry| &entry.endpoints));
             dropped.extend(

@@ -14,7 +14,7 @@ pub(crate) use bound::{BoundVirtualService, bind_if_exported, bound_to, gateway_
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VirtualServices {
-    /// By fully qualified host, which may be a pattern. The oldest first.
+    /// The virtual services by fully qualified host, which may be a wildcard. The oldest comes first.
     services: OrderedMap<String, Vec<Arc<StoredResource>>>,
     /// The `sourceLabels` that routes match on, with reference counts.
     source_labels: OrderedMap<String, usize>,
@@ -81,7 +81,8 @@ impl VirtualServices {
         self.services.get(host).map_or_default(Vec::as_slice)
     }
 
-    /// `*` sorts before all letters.
+    /// The wildcard hosts with their virtual services. They are adjacent in the map, because `*` sorts before all
+    /// letters.
     fn patterns(&self) -> impl Iterator<Item = (&String, &Vec<Arc<StoredResource>>)> {
         self.services.from(&"*".to_owned()).take_while(|(host, _)| host.starts_with('*'))
     }

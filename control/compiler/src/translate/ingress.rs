@@ -106,8 +106,8 @@ impl Translation<'_> {
     fn routes_without_snippets(self, location: &Location<'_>) -> Vec<HttpRoute> {
         let mut route = self.route(location);
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
-            // nginx redirects before it checks access. But an invalid expression has a wider match, which only a closed
-            // route may have.
+            // nginx redirects before it checks access, so the redirect needs no access policies. But a path with an
+            // invalid regular expression gets a wider match, which only a closed route may have.
             if let Some(mut redirect) =
                 self.own_redirect(location, &route).filter(|_| access::check_regex(location).is_ok())
             {
@@ -200,7 +200,8 @@ pub(super) fn route_name(ingress: &Id, service: &str) -> String {
 
 /// A text with which each match of `regex` begins, apart from its case. The expression need not be valid.
 pub(crate) fn literal_prefix(regex: &str) -> &str {
-    // `Location::regex` puts a path into a group. If the inner text is invalid alone, the group ends within it.
+    // Removes the group that `Location::regex` puts around a path. An expression that is invalid without that group
+    // keeps it, because the group may end within the path.
     let of_location = regex.strip_prefix("^(?i)(?:").and_then(|rest| rest.strip_suffix(").*"));
     let regex =
         of_location.filter(|path| types::Regex::parse(path, types::RegexUse::FullMatch).is_ok()).unwrap_or(regex);

@@ -65,7 +65,8 @@ impl Dependents {
             // A check may read other things than last time, so its old dependencies are dropped first.
             self.readers.remove(&target);
             let (_, reads) = recording(|| References::default().check(&translator, &self.trust_domain, [&target]));
-            // A changed resource is always checked. So most resources need no entry.
+            // A changed resource is always checked again, so its dependency on itself needs no entry. Most resources
+            // have no other dependency.
             let is_own =
                 |read: &Read| matches!((read, &target), (Read::Resource(id), CheckTarget::Resource(own)) if id == own);
             let others: BTreeSet<_> = reads.listed().filter(|read| !is_own(read)).cloned().collect();

@@ -72,7 +72,7 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
     let mesh = translator.mesh;
     acme::check(stored, &mesh.snapshot, references);
     services::check_addresses(stored, mesh, references);
-    // The kinds of the Gateway API have these in their own status.
+    // The kinds of the Gateway API report the violations of tenant limits in their own status.
     if stored.id().kind.group() != GROUP {
         references.refused.extend(
             violations(translator, stored).into_iter().map(|reason| (reason.code, field_error(stored.id(), reason))),

@@ -37,7 +37,7 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     };
     let wanted = &selector?.match_labels;
     let namespace = &resource.id.namespace;
-    // It may select a gateway, or a workload of any namespace.
+    // A policy of the root namespace gets no warning, because it may select a gateway, or a workload of any namespace.
     if namespace == ROOT_NAMESPACE {
         return None;
     }
@@ -49,7 +49,7 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     }
     let mut present: BTreeSet<_> =
         workloads().flat_map(|one| &one.labels).filter(|(key, _)| wanted.contains_key(*key)).collect();
-    // The typo is in a label that no workload has, if there is one.
+    // The suggestions focus on the selector's labels that no workload has, because the typo is in one of those.
     let unknown: Vec<_> = wanted.iter().filter(|label| !present.contains(label)).map(|(key, _)| key).collect();
     if present.iter().any(|(key, _)| unknown.contains(key)) {
         present.retain(|(key, _)| unknown.contains(key));

@@ -61,7 +61,7 @@ pub(crate) fn access_rule(
                 callers.push(vec![context.scope_to_trust_domains(caller, &sources, rule, allows)]);
             }
             Some(Either::Right(request)) => requests.push(vec![request]),
-            // Validation rejects such a key.
+            // The key of this `when` condition is unknown. Validation rejects a policy with such a key.
             None => return None,
         }
     }
@@ -102,7 +102,8 @@ fn without<T>(lists: &mut [Vec<Vec<Condition<T>>>], test: fn(&T) -> bool) -> boo
     })
 }
 
-/// From each list that is not empty, all fields of one entry must match.
+/// Combines lists of alternatives, such as a rule's `from` entries, into one condition. In each list that is not empty,
+/// all fields of at least one entry must match.
 fn one_of_each<T>(lists: Vec<Vec<Vec<Condition<T>>>>) -> Condition<T> {
     let given = lists.into_iter().filter(|alternatives| !alternatives.is_empty());
     Condition::all(given.map(|all| Condition::any(all.into_iter().map(Condition::all).collect())).collect())
@@ -139,7 +140,7 @@ fn of_operation(operation: &Operation, context: RuleContext<'_>) -> Vec<Conditio
 type WhenCondition = Either<Vec<Condition<CallerMatch>>, Vec<Condition<RequestMatch>>>;
 
 impl RuleContext<'_> {
-    /// `None` for an unknown key.
+    /// Translates one `when` condition of a rule. `None` for an unknown key.
     fn condition(self, when: &When) -> Option<WhenCondition> {
         let When { key, values, not_values } = when;
         let caller = |condition: &dyn Fn(&str) -> _| Either::Left(field(values, not_values, condition));
@@ -182,7 +183,8 @@ impl RuleContext<'_> {
             return fields;
         }
         let narrow = |field: Condition<CallerMatch>| match field {
-            // A JWT means the same from every cluster.
+            // An exception by JWT claims is not narrowed to the local cluster, because a JWT means the same from every
+            // cluster.
             Condition::Not(excepted) if !excepted.has_match(is_claim) => {
                 Condition::Not(Box::new(Condition::All(vec![*excepted, in_scope.clone()])))
             }
@@ -217,7 +219,8 @@ impl RuleContext<'_> {
     }
 
     fn principal(self, id: &str) -> Condition<CallerMatch> {
-        // The ID in a certificate begins with the scheme, which a suffix does not need.
+        // The SPIFFE ID in a certificate begins with `spiffe://`, which a principal omits. A suffix match needs no
+        // scheme.
         let one = |id: &str| {
             identity(if id.starts_with('*') { string_match(id) } else { string_match(&format!("spiffe://{id}")) })
         };
@@ -266,7 +269,7 @@ fn identity(matcher: StringMatch) -> Condition<CallerMatch> {
 /// them.
 fn request_principal(value: &str) -> Condition<CallerMatch> {
     let (issuer, subject) = match value.rsplit_once('/') {
-        // At the other end, `*` is a literal character.
+        // If the value begins with the wildcard `*`, a `*` in the subject is a literal character.
         Some((issuer, subject)) if issuer.starts_with('*') => (string_match(issuer), exact(subject)),
         Some((issuer, subject)) => (
             exact(issuer),
@@ -308,7 +311,8 @@ fn network<T>(block: &str, matcher: fn(AddressRange) -> T) -> Condition<T> {
 
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
 fn path_match(path: &str) -> StringMatch {
-    // Istio compares `/café/*` as it is written, which no request matches.
+    // The path is percent-encoded, as it is in requests. Istio compares `/café/*` as it is written, which no request
+    // matches.
     let path = &*model::escape_path(path);
     if !path.contains(['{', '}']) {
         return string_match(path);

@@ -46,7 +46,8 @@ fn challenge_route(GatewayPort { gateways, port, .. }: GatewayPort<'_>, key_auth
     }
 }
 
-/// Like a host that requires HTTPS, it skips the requests for which a load balancer has terminated TLS.
+/// The route that redirects to HTTPS. Like a virtual host that requires HTTPS, it skips the requests for which a load
+/// balancer has terminated TLS.
 fn https_redirect() -> HttpRoute {
     let is_https = HeaderMatch::new("x-forwarded-proto", StringMatch::Exact("https".to_owned()));
     let headers = vec![HeaderMatch { is_inverted: true, ..is_https }];

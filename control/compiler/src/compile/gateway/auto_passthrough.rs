@@ -22,7 +22,8 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
         servers.iter().filter(|(_, server)| server.tls().is_some_and(|tls| tls.mode == TlsMode::AutoPassthrough));
     let exposed: Vec<_> = servers.flat_map(|(id, server)| server.hosts.iter().map(move |host| (host, *id))).collect();
     if exposed.is_empty() {
-        // Other gateways must not depend on all hosts.
+        // Return before listing the hosts, so that a gateway without `AUTO_PASSTHROUGH` is not recompiled whenever a
+        // host changes.
         return Vec::new();
     }
     let is_exposed = |host: &Host| {

@@ -18,7 +18,7 @@ pub(super) struct IngressRoutes {
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct DomainRoutes {
-    /// `None` if no host has the domain.
+    /// The routes of the domain. `None` if no Ingress host has the domain.
     pub(super) list: Option<RouteList>,
     /// The CAs of each handshake that covers the domain. The first is the handshake that the domain selects as an SNI.
     pub(super) client_cas: Vec<Option<ClientCas>>,
@@ -29,7 +29,7 @@ pub(super) struct DomainRoutes {
 pub(super) enum Handshake {
     /// The connection goes to the backend of the host with this name.
     Passthrough(String),
-    /// Without a certificate, the proxy signs one itself.
+    /// The gateway terminates TLS. Without a certificate, it uses a self-signed one.
     Terminate { certificate: Option<Id>, clients: Option<ClientCas> },
 }
 

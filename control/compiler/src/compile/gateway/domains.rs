@@ -24,7 +24,7 @@ impl Domains {
     ) -> Vec<(&'a str, &'a V)> {
         let all = all.map(|(domain, value)| (&**domain, value));
         let Self::Only(domains) = self else { return all.collect() };
-        // An invalid alias, such as `$host`, may precede the wildcards.
+        // The wildcards need not be the first domains: an invalid alias, such as `$host`, sorts before `*`.
         let wildcards = all.skip_while(|(domain, _)| *domain < "*").take_while(|(domain, _)| domain.starts_with('*'));
         let covering = wildcards.filter(|(wildcard, _)| domains.iter().any(|domain| covers(wildcard, domain)));
         covering.chain(domains.iter().filter_map(|domain| Some((&**domain, get(domain)?)))).collect()

@@ -99,7 +99,8 @@ fn chains_by_name(
         let hostname = route.hostname_for(own).unwrap_or(own);
         routes.extend(translate(resolver, route, listener).tcp.into_iter().map(|translated| (hostname, translated)));
     }
-    // Only the listener's own name can be narrowed from a wildcard. All routes for another name spell that name alike.
+    // Only for the listener's own hostname can routes differ in how specific they are, because a route's wildcard may
+    // be narrowed to that hostname. For any other name, all routes have the same hostname.
     let candidates = routes.iter().filter(|(_, route)| route.hosts.iter().any(|host| host == own));
     let best = candidates.min_by(|(left, _), (right, _)| more_specific(left, right));
     let unrouted = || FilterChain::new(source_of_listener(listener), ChainAction::to_cluster(BLACK_HOLE_CLUSTER));
@@ -129,7 +130,7 @@ pub(super) fn hosts_of(
     });
     let mut table = merged_hosts(&[routes], &parts.domains);
     table.retain(|host| owns_host(listener, listeners, host));
-    // `*` sorts before all letters.
+    // The wildcards are the first of the sorted domains, because `*` sorts before all letters.
     let mut wildcards: Vec<_> = table.domains().take_while(|host| host.starts_with('*')).map(str::to_owned).collect();
     wildcards.sort_by(|left, right| more_specific(left, right));
     for wildcard in &wildcards {
@@ -164,9 +165,9 @@ pub(super) fn add_chains(port: GatewayPort<'_>, listeners: &[Listener<'_>], chai
 pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], builder: &TableBuilder<'_>) {
     let misdirected = port.gateways.pipeline().compile([misdirected()]);
     for listener in listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https) {
-        // A listener that overrides a part of this one's hostname takes those requests from its routes. The other HTTPS
-        // listeners get no route here in any case. For those with a hostname, a proxy that shares its filters responds
-        // with 421 by itself.
+        // Selects the listeners whose hostnames need a virtual host in this table. A listener with a more specific
+        // hostname takes those requests from this listener's routes. The other HTTPS listeners need a 421 response, but
+        // a proxy that shares its filters sends that by itself for each listener with a hostname.
         let is_relevant = |other: &&Listener<'_>| {
             let is_implied = port.gateways.proxy.shares_filters && other.spec.hostname() != "*";
             other.protocol == listener.protocol && !is_implied
@@ -187,7 +188,7 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
     port.https_table(&listener_name(listener))
 }
 
-/// `None` if TLS passes through.
+/// How a listener terminates TLS. `None` if it passes TLS through.
 fn termination(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<ServerTls> {
     let termination = listener.termination.as_ref()?;
     let settings = ServerTlsSettings {

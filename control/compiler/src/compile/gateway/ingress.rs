@@ -44,10 +44,10 @@ pub(super) struct IngressPort<'a> {
 #[derive(Clone, Copy)]
 enum NameKind<'a> {
     Own,
-    /// This Ingress has made it an alias. The alias gets the routes of all Ingresses over which that author has
-    /// authority, including the routes that protect a path.
+    /// This Ingress has made the name an alias of the host, by `server-alias`. The alias gets the routes of all
+    /// Ingresses over which its author has authority, including the routes that protect a path.
     Alias(&'a StoredResource),
-    /// It is the host's name with or without `www.`, which redirects to the host.
+    /// The name is the host's own name with `www.` added or removed, and redirects to the host.
     Twin,
 }
 
@@ -82,15 +82,16 @@ impl<'a> IngressPort<'a> {
         class_source(self.class)
     }
 
-    /// The host that has a name. The route table and the handshakes both ask here, so that no host gets the CAs of
-    /// another host's clients.
+    /// The Ingress host that serves a DNS name, and why it does. Both the route table and the TLS handshakes use this
+    /// function, so that no host gets the client CAs of another host.
     fn host_with(self, name: &'a str) -> Option<(IngressHost<'a>, NameKind<'a>)> {
         let class = self.class;
         let own = IngressHost::new(class, name);
         if !own.ingresses.is_empty() {
             return Some((own, NameKind::Own));
         }
-        // The result depends on each host that is tried, so only those are tried that can have the name.
+        // Each host that is tried becomes a dependency of the result. So only the hosts that can have this name are
+        // tried.
         let candidates = class.claimants(name).flat_map(|claimant| {
             let is_aliasing = claimant.annotations.value(settings::SERVER_ALIAS).iter().any(|one| one == name);
             let is_twin =

@@ -47,8 +47,8 @@ impl Section {
     }
 }
 
-/// A route has the hostname of its listener only through a wider wildcard. The Gateway API ranks the route by that
-/// wildcard.
+/// A route's wildcard that its listener narrows to the listener's own hostname. The Gateway API still ranks the route
+/// by the wildcard.
 #[derive(Debug)]
 pub(super) struct Narrowing {
     host: String,
@@ -74,7 +74,7 @@ impl ResourceRoutes {
 /// The routes of all resources for one host.
 #[derive(Debug)]
 struct HostRoutes {
-    /// The oldest first.
+    /// The routes of each resource, the oldest resource first.
     resources: Vec<(ByAge, Arc<ResourceRoutes>)>,
     merged: CompiledRoutes,
 }

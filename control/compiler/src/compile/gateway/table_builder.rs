@@ -41,15 +41,16 @@ const WHOLE_TABLE: &str = "*";
 /// One version of the route tables of a gateway.
 #[derive(Debug, Default)]
 pub(in crate::compile) struct GatewayTables {
-    /// By Gateway or `ListenerSet`.
+    /// The compiled routes of each listener or group of servers, by Gateway or `ListenerSet`.
     sections: HashMap<Id, Vec<(Section, Updated<SectionRoutes>)>>,
-    /// By the number of their port, and whether that has TLS.
+    /// The compiled routes of Ingresses, by the number of their port and by whether the port has TLS.
     ingresses: HashMap<(u16, bool), Updated<IngressRoutes>>,
     tables: BTreeMap<String, Table>,
     /// The VHDS resources of all tables. There are none if the proxy does not use VHDS.
     pub(in crate::compile) virtual_hosts: Arc<ResourceMap>,
     pub(in crate::compile) findings: Findings,
-    /// What was read outside the collections.
+    /// The dependencies of all virtual hosts together, such as the Gateway. If one of them changes, every virtual host
+    /// is assembled again.
     common: Option<Dependencies>,
 }
 
@@ -58,7 +59,7 @@ type Updated<T> = (T, BTreeSet<Arc<str>>);
 
 #[derive(Clone, Debug, Default)]
 struct Table {
-    /// By domain, or under [`WHOLE_TABLE`].
+    /// The encoded virtual hosts by domain, or all of them under the key [`WHOLE_TABLE`].
     hosts: Collection<Arc<str>, Arc<EncodedHosts>>,
     is_whole: bool,
     /// The only virtual host of a table that would otherwise have none.
@@ -81,7 +82,8 @@ pub(super) struct TableBuilder<'a> {
     gateways: Gateways<'a>,
     owners: HostOwners<'a>,
     earlier: &'a GatewayTables,
-    /// Whether nothing has changed that was read outside the collections.
+    /// Whether the dependencies that all virtual hosts have in common are unchanged, so that single hosts can be
+    /// updated.
     is_incremental: bool,
     built: RefCell<GatewayTables>,
     /// The changed VHDS resources. `None` removes one.
@@ -92,7 +94,7 @@ pub(super) struct TableBuilder<'a> {
 pub(super) struct TableParts<'a> {
     builder: &'a TableBuilder<'a>,
     pub(super) domains: Domains,
-    /// The changed domains of all routes that were asked for.
+    /// The domains whose routes have changed, collected while the table is assembled.
     changed: RefCell<BTreeSet<Arc<str>>>,
 }
 
@@ -108,7 +110,8 @@ impl GatewayTables {
         let earlier = earlier.unwrap_or(&none);
         let common = earlier.common.as_ref().filter(|common| common.is_current(changes));
         let (built, reads) = recording(|| {
-            // The virtual hosts that are not assembled again still depend on these.
+            // The virtual hosts that are reused still have the earlier common dependencies, so those are recorded
+            // again.
             common.inspect(|common| common.reads.record_read());
             let builder = TableBuilder {
                 gateways,
@@ -197,7 +200,7 @@ impl TableParts<'_> {
 }
 
 impl TableBuilder<'_> {
-    /// The parts for these domains.
+    /// The inputs for assembling the virtual hosts of these domains.
     pub(super) fn parts(&self, domains: Domains) -> TableParts<'_> {
         TableParts { builder: self, domains, changed: RefCell::default() }
     }
@@ -248,8 +251,8 @@ impl TableBuilder<'_> {
         self.built.borrow_mut().tables.insert(name, table);
     }
 
-    /// The domains that have changed in a table, after a table that has at least their virtual hosts. `None` if all
-    /// virtual hosts have to be assembled.
+    /// Returns a partial route table with at least the virtual hosts that have changed, and the domains of those.
+    /// `None` if all virtual hosts have to be assembled.
     fn changed_part(
         &self,
         table: &Table,
@@ -258,7 +261,8 @@ impl TableBuilder<'_> {
         if !self.is_incremental || table.resource.is_none() {
             return None;
         }
-        // Assembling no domain shows which routes the table consists of.
+        // Assembling the table for no domain is cheap, and collects the changed domains of all routes that the table
+        // uses.
         let parts = self.parts(Domains::Only(BTreeSet::new()));
         assemble(&parts);
         let mut changed = parts.changed.into_inner();

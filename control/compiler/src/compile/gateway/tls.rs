@@ -141,7 +141,8 @@ fn passthrough(
             for route in routes.into_iter().filter(TcpRoute::is_tls) {
                 let names = route.matches.iter().flat_map(|matched| &matched.server_names);
                 let names = names.flat_map(|name| served.iter().filter_map(|host| intersection(name, host)));
-                // The first chain of a name displaces all later ones, so the confinement could not restore the owner's.
+                // The first filter chain for a server name displaces all later ones. So ownership is checked here: the
+                // confinement stage could not restore the owner's displaced chain.
                 let names = names.filter(|name| owners.admits(service.stored, name));
                 found.push((names.map(str::to_owned).collect(), forwarding(route)));
             }

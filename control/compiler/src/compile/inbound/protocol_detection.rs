@@ -55,7 +55,8 @@ pub(super) fn chains(
     let own_tls = || FilterChain { tls: None, ..chain("own-tls", false, true) };
     let mut chains = Vec::new();
     if accepts == AcceptedTransports::Both && (is_undeclared || !protocol.is_http()) {
-        // An HTTPS client also matches the chain for HTTP in mutual TLS. Of two such chains, the first wins.
+        // The application's own HTTPS would also match the chain for HTTP in mutual TLS. The first matching chain wins,
+        // so this passthrough chain comes before that one.
         let mut own_tls = own_tls();
         own_tls.matches.application_protocols = vec![APPLICATION_TLS.to_owned()];
         chains.push(own_tls);

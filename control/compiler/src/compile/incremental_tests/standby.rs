@@ -115,7 +115,8 @@ fn a_pod_has_every_service_and_pod_by_each_of_their_names() {
         assert!(assert_matches_on_demand(&compiled, &pod(), &standby, name), "{name}");
     }
     assert_eq!(standby.open("s1.shop").unwrap().endpoints.len(), 2, "it has the endpoints of the route's destination");
-    // These must fail. With an empty table they would pass through in plaintext.
+    // Calls to these names must fail, so the names have no entry. With an empty route table, the calls would pass
+    // through in plaintext.
     assert!(["s1", "10.96.0.9", "10.244.0.9", "s9.shop"].iter().all(|name| !standby.has(name)));
 }
 

@@ -31,7 +31,8 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
             AddressRole::ClusterIp | AddressRole::Pod => {}
         }
     }
-    // A tenant may give its Service any external IP. Only that of a node or a load balancer is commonly shared.
+    // A tenant may give its Service any external IP, even the address of a pod or a cluster IP. Such an address gets no
+    // routes here, because only the address of a node or a load balancer is commonly shared.
     let is_node = owners.iter().any(|(role, _)| *role == AddressRole::Node);
     if services.is_empty() || !is_node && owners.iter().any(|(role, _)| *role <= AddressRole::Pod) {
         return Vec::new();

@@ -45,12 +45,13 @@ impl Router<'_> {
         if egress.is_http() {
             return Some((address, route_requests()));
         }
-        // A connection does not name its host, so the port forwards to the first one that has it.
+        // A TCP connection does not name its host, so the listener forwards to the first host that has this port.
         let registry = &self.mesh.registry;
         let client_namespace = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
-            // A federated cluster chooses its names, so it could always be the first. So could an untrusted namespace.
+            // A wildcard skips the hosts of federated clusters and of untrusted namespaces. Their authors could choose
+            // a name that sorts first, and so take the connections.
             let is_untrusted = |host: &Host| {
                 host.is_imported()
                     || !host.is_service()

@@ -29,7 +29,7 @@ use crate::{
 /// A part of a route table, before it is encoded.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct PartialRouteTable {
-    /// The name, the domains and the routes of each.
+    /// The name, the domains and the routes of each virtual host.
     virtual_hosts: Vec<(String, Vec<String>, Vec<HttpRoute>)>,
     /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each entry has the length of its
     /// prefix or suffix.
@@ -39,7 +39,8 @@ pub(super) struct PartialRouteTable {
 }
 
 impl PartialRouteTable {
-    /// The part that follows the virtual hosts of `hosts`.
+    /// The end of a route table, which follows the virtual hosts of `hosts`: their pattern routes, and the block of
+    /// their other ports.
     pub(super) fn after(hosts: &[Arc<HostRoutes>]) -> Self {
         let by_pattern = hosts.iter().flat_map(|host| &host.rest.by_pattern).cloned().collect();
         let mut table = Self { by_pattern, ..Self::default() };
@@ -138,7 +139,8 @@ pub(in crate::compile) struct OutboundTable {
     pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedVirtualHost>>,
     /// Ordered by name.
     hosts: Vec<Arc<HostRoutes>>,
-    /// The dependencies of the `Sidecar`. They are no part of each host's, which would then differ between namespaces.
+    /// The dependencies of the `Sidecar` resource. They are kept apart from those of each host, so that namespaces can
+    /// share the compiled hosts.
     scope: Dependencies,
 }
 

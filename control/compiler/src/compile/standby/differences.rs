@@ -23,7 +23,7 @@ use crate::{
 /// The hosts that differ between two groups.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
-    /// They may be wildcards.
+    /// The names of the differing hosts, which may be wildcards.
     hosts: BTreeSet<String>,
     /// The generation of the configuration that `hosts` is about.
     generation: u64,
@@ -42,7 +42,8 @@ impl Differences {
         let [outer, own] =
             groups.each_ref().map(|group| sidecar_of(snapshot, &group.namespace, &group.labels).map(|(id, _)| id));
         if outer != own {
-            // Another `Sidecar` may change every entry. It usually imports few hosts, so only those get one.
+            // The narrower group has another `Sidecar` resource, which may change every entry. A `Sidecar` usually
+            // imports few hosts, so only those get an entry.
             let names = match SidecarScope::of(snapshot, &narrow.namespace, &narrow.labels).candidates(compiled) {
                 Some(imported) => shared.readers_of(&change_set(imported)),
                 None => compiled.standby_names(),
@@ -56,7 +57,7 @@ impl Differences {
 
     fn update_hosts(&mut self, compiled: &CompiledMesh, groups: &[Proxy; 2]) {
         let changed = compiled.changes.since(std::mem::replace(&mut self.generation, compiled.changes.generation()));
-        // A wildcard rule can affect any host.
+        // A changed wildcard can affect any host, so all hosts are compared again.
         let Some(changed) = changed.filter(|changed| changed.patterns.is_empty()) else {
             let hosts = compiled.host_names.named_in(None).filter(|host| differs(compiled, groups, host));
             self.hosts = hosts.map(str::to_owned).collect();
@@ -109,7 +110,8 @@ fn shadowed_names(compiled: &CompiledMesh, [wide, narrow]: &[Proxy; 2]) -> Vec<S
         let name = &service.id().name;
         // A ServiceEntry of another namespace may have this short name as its host.
         names.push(name.clone());
-        // `X.NAME` is then an instance of the Service, and not a Service in a tenant's namespace `NAME`.
+        // In a namespace with the Service `NAME`, `X.NAME` means an instance of that Service, and not the Service `X`
+        // of a tenant's namespace `NAME`.
         if snapshot.all_in::<EditorGrant>(name).next().is_some() {
             names.push(format!("*.{name}.svc.{}", snapshot.domain));
         }

@@ -26,7 +26,7 @@ use crate::{
 /// The largest entry after compression, bytes. So one host cannot use up the limit of a layer.
 const ENTRY_BYTES_MAX: usize = 32 << 10;
 
-/// The mesh whose entries are the dictionary.
+/// A sample mesh. Its compiled entries are the preset dictionary for compression.
 const SAMPLE: &str = "
 {apiVersion: v1, kind: Service, metadata: {name: a}, spec: {clusterIP: 10.96.0.1, selector: {app: a},
   ports: [{name: http, port: 80, targetPort: 8080}, {name: tcp, port: 443}]}}
@@ -67,7 +67,8 @@ impl Entry {
         let (content, mut aliases) = content(compiled, proxy, name);
         let workloads = compiled.workload_addresses.claimants(name, &compiled.snapshot);
         for (stored, workload) in &workloads {
-            // These reads tell the later layers which addresses belong to the hosts that differ for them.
+            // The entry of an address depends on the hosts of its workload. So a narrower layer for which such a host
+            // differs compiles the address again, too.
             for host in compiled.registry.serving(&stored.id().namespace, &workload.labels) {
                 record_read(|| Read::Host(host.name.clone()));
             }
@@ -79,7 +80,8 @@ impl Entry {
             return None;
         }
         aliases.extend(loads_addresses(proxy).then(|| virtual_ip::of(name).to_string()));
-        // The table also has the other hosts that `name` may mean. Their names belong to their own entries.
+        // The route table also has the other hosts that `name` may mean. Their names are no aliases of this entry,
+        // because those hosts have entries of their own.
         let means = |alias: &str| compiled.host_names.candidates(alias, &proxy.namespace, &compiled.snapshot.domain);
         aliases.retain(|alias| alias != name && means(alias).contains(name));
         let aliases = Vec::from_iter(aliases).join(" ");
@@ -109,7 +111,7 @@ fn content(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (StandbyConten
     let bodies =
         |resources: &[Arc<EncodedResource>]| resources.iter().map(|one| one.body.value.clone().into()).collect();
     let mut content = StandbyContent {
-        // The sidecar names the table after the name that its workload has called.
+        // The route table has no name here. The sidecar names it after the name that its workload has called.
         table: table.encode(String::new(), compiled.revision()).body.value.clone().into(),
         references: table.findings.hosts.keys().filter(|host| *host != name).cloned().collect(),
         clusters: host.as_ref().map_or_default(|host| bodies(&host.clusters)),

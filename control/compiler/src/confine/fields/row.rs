@@ -72,7 +72,8 @@ impl Row {
         Self { exempt: Some(bound), ..self }
     }
 
-    /// The proxies of an editor's own namespace run on hosts that other namespaces use, too.
+    /// Withholds an editor's fields from all proxies. Even those of the editor's own namespace run on hosts that other
+    /// namespaces use.
     pub(super) const fn never_for_editors(self) -> Self {
         Self { for_editors: Reach::Never, ..self }
     }
@@ -96,9 +97,9 @@ impl Bound {
         let is_among = |words: &str, word: &str| words.split(' ').any(|listed| listed == word);
         let text = value.as_str().unwrap_or_default().trim();
         match self {
-            // The parser of annotations ignores a text that is no number.
+            // A text that is no number passes the bound, because the parser of annotations ignores it.
             Self::AtMost(max) => value.as_u64().or_else(|| text.parse().ok()).is_none_or(|number| number <= max),
-            // Zero stands for the default.
+            // A duration of zero is allowed, because it stands for the default.
             Self::AtLeast(min) => types::parse_duration(text).is_ok_and(|time| time.is_zero() || time >= min),
             Self::OneOf(words) => is_among(words, text),
             Self::Directives(names) => {

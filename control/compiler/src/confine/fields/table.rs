@@ -65,7 +65,7 @@ pub(super) fn table(kind: Kind) -> KindTable {
         | Kind::KubernetesGateway
         | Kind::WorkloadGroup
         | Kind::Objective
-        // These three have an effect only through the fields that name them.
+        // A Secret, a ConfigMap and a ReferenceGrant have an effect only through the fields that refer to them.
         | Kind::Secret
         | Kind::ConfigMap
         | Kind::ReferenceGrant => KindTable::Own(&[]),
@@ -292,7 +292,7 @@ const HTTP_ROUTE: &[Row] = &[
     within("rules.matches", &[shared("method path.type path.value")]),
     within("rules.matches.headers rules.matches.queryParams", &[shared("type name value")]),
     within("rules.filters rules.backendRefs.filters", FILTER),
-    // The front end limits the attempts of every namespace.
+    // Retries need no bound here, because the translation of routes limits the attempts for every namespace.
     within("rules.retry", &[shared("codes attempts backoff")]),
     within("rules.sessionPersistence", SESSION),
 ];
@@ -463,9 +463,10 @@ fn is_not_loopback(hosts: &Value) -> bool {
 /// Envoy replaces all matches without a limit. Each search may read the rest of the path, and each reference may copy
 /// all of it.
 fn is_bounded_rewrite(rewrite: &Value) -> bool {
-    /// Enough to use each capture group once.
+    /// The most references to capture groups in a rewrite. That is enough to use each group once.
     const REFERENCES_MAX: usize = 9;
-    /// The steps for each byte of a path. They are enough for a pattern of 100 characters with five groups.
+    /// The most steps of regex matching for each byte of a path. They suffice for a pattern of 100 characters with five
+    /// groups.
     const SUBMATCH_STEPS_MAX: usize = 512;
     let pattern = types::Regex::parse(text(&rewrite["match"]), types::RegexUse::Rewrite);
     pattern.is_ok_and(|pattern| pattern.submatch_steps() <= SUBMATCH_STEPS_MAX && pattern.is_anchored())

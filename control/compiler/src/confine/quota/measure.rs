@@ -31,7 +31,8 @@ use crate::{
     translate::{Translator, istio},
 };
 
-/// A tenant's resource configures the hosts of other namespaces only for its own proxies.
+/// The most ports of other namespaces' hosts that count for a resource. A tenant's resource configures such hosts only
+/// for its own proxies.
 const FOREIGN_PORTS_MAX: usize = 32;
 
 /// Returns the size of a route in xDS, and each regular expression that a proxy compiles when it loads that route.
@@ -95,7 +96,7 @@ struct Meter<'a> {
 /// How many copies of a resource's routes the compiler makes. Each number is an upper bound.
 #[derive(Clone, Copy)]
 struct Copies {
-    /// In all virtual hosts of all proxies.
+    /// The copies in all virtual hosts of all proxies.
     total: usize,
     /// In one virtual host.
     of_host: usize,
@@ -119,8 +120,8 @@ impl Meter<'_> {
         self.result.closed.add(of_connections, copies);
         let at = Placement { gateway: "", port: 0, namespace: &stored.id().namespace, labels: &BTreeMap::new() };
         for route in route_settings::apply(routes.http, Resolver::of(self.mesh), at) {
-            // In the Gateway API, a backend gets its own copy of the route once its Service is deleted. That must close
-            // no other route.
+            // In the Gateway API, a backend gets its own copy of the route once its Service is deleted. Those copies
+            // are charged in advance, so that the deletion cannot push another route beyond the quota.
             let shares = if Route::of(stored).is_some() { route.backends().len().max(1) } else { 1 };
             self.add_route(route, shares, copies)?;
         }

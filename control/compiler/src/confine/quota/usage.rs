@@ -23,9 +23,11 @@ use crate::mesh::{
     quota::{Excess, HostRules, Unit, Usage},
 };
 
-/// Each Envoy gets all clusters, and applies no policy while it updates them.
+/// The most xDS clusters of an editor's namespace. Each Envoy gets all clusters, and applies no policy while it updates
+/// them.
 pub(in crate::confine) const EDITOR_CLUSTERS_MAX: usize = 1_000;
-/// The syncer limits the ports of a Kubernetes namespace to the same number, so only the clusters of subsets count.
+/// The most xDS clusters of a Kubernetes namespace. The syncer limits its ports to the same number, so only the
+/// clusters of subsets count.
 const KUBERNETES_CLUSTERS_MAX: usize = 4_000;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
@@ -42,16 +44,17 @@ fn limit(unit: Unit, is_by_editor: bool) -> (usize, &'static str) {
         // A ring entry takes 16 bytes, so these are at most 64 MiB.
         Unit::HashEntries => (4 << 20, "entries of consistent hashing tables"),
         Unit::Bytes => (32 << 20, "bytes of traffic policies and endpoints over all ports, and of rate limits"),
-        // Each filter chain of a proxy gets a copy.
+        // Each filter chain of a proxy gets a copy of the `ProxySettings`.
         Unit::SettingsBytes => (ADDED_BYTES_MAX, "bytes of ProxySettings"),
         // For each operation with a command operator, the proxy copies the headers of the message.
         Unit::HeaderOperations => (128, "header operations"),
         Unit::Scripts => (16, "scripts"),
         Unit::ScriptBytes => (128 << 10, "bytes of scripts"),
-        // The control plane fetches and stores the JWKS of each.
+        // The control plane fetches and stores the JWKS of each URL.
         Unit::JwksUrls => (8, "JWKS URLs"),
         Unit::ServerHosts => (1_000, "hosts in the servers of Istio's Gateways"),
-        // The route table of such a server protects each host of another namespace that the wildcard covers.
+        // The route table of a TLS server with a wildcard needs an entry for each covered host of another namespace, to
+        // protect that host.
         Unit::TlsWildcards => (64, "wildcards in the TLS servers of Istio's Gateways"),
     }
 }

@@ -33,12 +33,13 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
     WireCheck {
         timeout: Some(duration(check.timeout.map_or(TIMEOUT, |value| value.0))),
         interval,
-        // Otherwise Envoy's first request to a host may rely on a check that is a minute old.
+        // By default, Envoy checks a cluster without traffic only once a minute, so its first request could rely on a
+        // stale result.
         no_traffic_interval: interval,
         interval_jitter_percent: JITTER_PERCENT,
         unhealthy_threshold: number(failures),
         healthy_threshold: number(check.healthy_threshold.max(1)),
-        // A reused connection does not show that the endpoint accepts new ones.
+        // Each check opens a new connection, because a reused one does not show that the endpoint accepts new ones.
         reuse_connection: boolean(false),
         health_checker: Some(checker),
         ..Default::default()
@@ -46,7 +47,7 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
 }
 
 pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> HttpHealthCheck {
-    // A single `%` would begin a command operator.
+    // Each `%` in a header's value is escaped, because a single one would begin a command operator.
     let header = |(name, value): (&String, &String)| {
         header_option(name, &value.replace('%', "%%"), HeaderAppendAction::OverwriteIfExistsOrAdd)
     };
@@ -57,7 +58,8 @@ pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> H
         path: check.path.clone(),
         request_headers_to_add: check.headers.iter().map(header).collect(),
         expected_statuses: check.expected_statuses.iter().map(only).chain(default_statuses).collect(),
-        // Otherwise one wrong status is enough for Envoy, whatever the threshold.
+        // Unless a status is retriable, Envoy marks an endpoint unhealthy after one wrong status, whatever the
+        // threshold.
         retriable_statuses: vec![Int64Range { start: 100, end: 600 }],
         codec_client_type: if protocol.is_http2() { CodecClientType::Http2 } else { CodecClientType::Http1 }.into(),
         ..Default::default()
@@ -65,7 +67,7 @@ pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> H
 }
 
 pub(super) fn tcp_check(check: &TcpCheck) -> TcpHealthCheck {
-    // Envoy would not send a payload in binary form.
+    // The payload is encoded as hexadecimal text, because Envoy would not send it in binary form.
     let hex = |text: &str| payload::Payload::Text(format!("{:x}", Bytes::copy_from_slice(text.as_bytes())));
     let bytes = |text: &str| (!text.is_empty()).then(|| Payload { payload: Some(hex(text)) });
     TcpHealthCheck {

@@ -60,7 +60,8 @@ pub(super) enum Version {
 
 impl Version {
     pub(super) fn of(destination: &ClusterTarget<'_>) -> Self {
-        // A host outside the mesh may not support HTTP/2, so it needs a rule of its own.
+        // The mesh-wide `h2UpgradePolicy` applies only to Services. A host outside the mesh may not support HTTP/2, so
+        // it needs its own `DestinationRule`.
         let by_mesh = destination.snapshot.mesh_config.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && (destination.host.is_service() || destination.host.is_clusterset());
         match (destination.port.protocol, &destination.policy.pool) {

@@ -64,9 +64,10 @@ pub(super) fn outlier_detection(policy: &Policy, caller: &Caller) -> Option<Outl
         interval: optional_duration(outlier_detection.interval),
         base_ejection_time: optional_duration(outlier_detection.base_ejection_time),
         max_ejection_percent: unless_zero(outlier_detection.max_ejection_percent),
-        // The default 10 % of a few endpoints would be none.
+        // With only a few endpoints, the default `maxEjectionPercent` of 10 would never eject one.
         always_eject_one_host: boolean(true),
-        // An endpoint may pass its health checks and still fail requests.
+        // A passed health check does not end an ejection, because an endpoint may pass its checks and still fail
+        // requests.
         successful_active_health_check_uneject_host: policy.health_check.as_ref().and(boolean(false)),
         ..Default::default()
     };

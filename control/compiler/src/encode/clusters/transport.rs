@@ -112,7 +112,8 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
     let ClusterTarget { host, port, trust_domain, .. } = destination;
     let ClientTlsSettings { subject_alt_names: names, sni, .. } = settings.clone();
     let identities = if names.is_empty() { endpoints::identities(host, trust_domain) } else { names };
-    // No certificate of the mesh has any other name. Dropping the name instead could leave a list that accepts more.
+    // A name that is no SPIFFE ID matches no certificate of the mesh, so it becomes an ID that no server has. Dropping
+    // it could leave an empty list, which accepts more.
     let identity = |name: String| {
         if SpiffeId::parse(&name).is_ok() { resolve_alias(name, trust_domain) } else { NO_IDENTITY.to_owned() }
     };

@@ -55,7 +55,7 @@ const WEIGHT_SCALE: u32 = 32;
 struct RemoteService<'a> {
     peer: Peer,
     import: &'a ServiceImport,
-    /// With `by_instance`, that of all workloads.
+    /// The peer's subset that serves the destination. With `by_instance`, it is the subset of all workloads.
     subset: &'a ImportedSubset,
     /// Whether the caller chooses the instance. Otherwise a gateway does, within the peer's subset of the same name.
     by_instance: bool,
@@ -64,7 +64,7 @@ struct RemoteService<'a> {
 /// An endpoint behind a gateway.
 struct RemoteEndpoint<'a> {
     gateway: &'a PeerGateway,
-    /// `None` if the gateway chooses.
+    /// The instance that the caller names. `None` if the gateway chooses the instance.
     instance: Option<&'a ImportedInstance>,
     weight: u32,
 }
@@ -179,8 +179,8 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
             }
             if let Some(hostname) = hostname {
                 endpoints::set_hostname(&mut compiled, hostname, remote.peer.name());
-                // The application chooses among the instances that DNS returns, so priorities do not keep it from this
-                // one.
+                // The application chooses among the instances that DNS returns, and ignores priorities. So an instance
+                // behind an unreachable gateway is marked unhealthy, if there is an alternative.
                 if gateway.unreachable && has_alternative {
                     compiled.set_health_status(HealthStatus::Unhealthy);
                 }
@@ -188,7 +188,8 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
             localities.entry(Locality::parse(locality)).or_default().push(compiled);
         }
     }
-    // The localities of gateways say nothing about the workloads behind them.
+    // Locality settings apply only if the caller chooses the instances. The localities of gateways say nothing about
+    // the workloads behind them.
     let setting = setting.as_ref().filter(|_| serving.iter().all(|remote| remote.by_instance));
     let shares = setting.and_then(|setting| setting.weights(&destination.caller.labels));
     // `distribute` weights that name only local zones must not rule out failover.
@@ -248,7 +249,8 @@ fn through_gateways<'a>(
     let mut endpoints: Vec<_> =
         instances.filter_map(|instance| Some(through(instance, *ranked(instance).first()?, 1))).collect();
     // A retry must be able to avoid a failed gateway, even at the price of one instance's traffic crossing zones. So if
-    // all use the same, that with the lowest ID moves. A sole instance uses two.
+    // all instances use the same gateway, the instance with the lowest ID moves to another. A sole instance uses two
+    // gateways.
     let has_one_gateway = endpoints.windows(2).all(|pair| pair[0].gateway.address == pair[1].gateway.address);
     let lowest = endpoints.iter().enumerate().filter_map(|(at, one)| Some((at, one.instance?)));
     if let Some((at, instance)) = lowest.min_by_key(|(_, instance)| &instance.id).filter(|_| has_one_gateway)

@@ -20,7 +20,8 @@ pub(super) fn of_caller(
 ) -> Option<BTreeMap<String, u32>> {
     let all_callers: u128 = callers.values().map(|weight| *weight as u128).sum();
     let all_endpoints: u128 = endpoints.values().copied().map(u128::from).sum();
-    // These are `c` and `e`, multiplied by both totals to stay integers.
+    // `demand` is a zone's part of the callers, and `capacity` its part of the endpoints. Each is multiplied by both
+    // totals, to stay an integer.
     let demand = |zone: &str| callers.get(zone).map_or(0, |weight| *weight as u128 * all_endpoints);
     let capacity = |zone: &str| endpoints.get(zone).map_or(0, |weight| u128::from(*weight) * all_callers);
     let unused = |zone: &str| capacity(zone).saturating_sub(demand(zone));

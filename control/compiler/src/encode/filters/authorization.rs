@@ -68,7 +68,8 @@ pub(super) fn encode(policies: &[&AccessPolicy], place: FilterPlace<'_>) -> Vec<
     };
     let rules = |is_dry_run| {
         let selected: Vec<_> = policies.iter().copied().filter(|policy| policy.is_dry_run == is_dry_run).collect();
-        // Without a policy there is nothing to enforce. With one that matches nothing, there is.
+        // Without any policy, the RBAC filter gets no rules and enforces nothing. A policy that matches nothing still
+        // needs its empty rules, since an empty `ALLOW` denies everything.
         (!selected.is_empty()).then(|| rules(action, named_rules(&selected, "", "")))
     };
     vec![place.level.rbac(rules(false), rules(true).map(|shadow| (format!("{DRY_RUN_PREFIX}{name}_"), shadow)))]

@@ -39,7 +39,7 @@ pub(in crate::encode) const API_HEADERS_FILTER: &str = "meshstore.api_credential
 const IS_GATEWAY: &str = "x-meshstore-is-gateway";
 const SAVED: &str = "x-meshstore-saved";
 const CLIENT_ADDRESS: &str = "x-meshstore-client-address";
-/// Envoy accepts a header value of at most 16 KiB.
+/// The most SPIFFE IDs in one CEL expression. The expression is a header value, which Envoy limits to 16 KiB.
 const IDS_PER_EXPRESSION_MAX: usize = 16;
 
 /// The filters by which an Envoy removes forged headers of API products. Our proxy needs none.
@@ -52,7 +52,8 @@ pub(super) fn api_header_filters(place: FilterPlace<'_>) -> Vec<NamedFilter> {
         Some(gateways) => Vec::from_iter(mutate(api_headers_only_from(gateways))),
         None => {
             let removals = API_HEADERS.map(|name| HeaderMutation { action: Some(remove_all_spellings(name)) });
-            // Envoy has already chosen a route, perhaps by one of these headers.
+            // The route cache is cleared, because Envoy has already chosen a route, perhaps by one of the removed
+            // headers.
             let route_again = SetFilterState { clear_route_cache: true, ..SetFilterState::default() };
             mutate(removals.into()).into_iter().chain([NamedFilter::new(API_HEADERS_FILTER, &route_again)]).collect()
         }
@@ -79,7 +80,7 @@ pub(in crate::encode) fn detect_client(manager: &mut HttpConnectionManager, gate
     let mutations = EarlyHeaderMutation { mutations: envoy_mutations(gateways, actions) };
     let extension = |name: &str, config| TypedExtensionConfig { name: name.to_owned(), typed_config: Some(config) };
     manager.early_header_mutation_extensions.push(extension("meshstore.gateway_headers", any(&mutations)));
-    // Without this header, Envoy takes the peer's address.
+    // If a request lacks the header with the client's address, Envoy uses the address of the connection's peer.
     let detection = CustomHeaderConfig { header_name: CLIENT_ADDRESS.to_owned(), ..CustomHeaderConfig::default() };
     manager.original_ip_detection_extensions.push(extension("meshstore.client_address", any(&detection)));
     if let Some(RouteSpecifier::RouteConfig(table)) = &mut manager.route_specifier {
@@ -105,7 +106,8 @@ fn of_gateway(name: &str, value: &str) -> String {
 /// Surrounds `inner` with the mutations that [`of_gateway`] needs.
 fn envoy_mutations(gateways: &[String], inner: impl IntoIterator<Item = Action>) -> Vec<HeaderMutation> {
     let mut actions = vec![remove(IS_GATEWAY)];
-    // No SPIFFE ID has another character, and one could terminate a string literal in a CEL expression.
+    // IDs with characters that no SPIFFE ID has are skipped, because such a character could terminate the string
+    // literal in the CEL expression.
     let is_valid = |id: &&String| id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/._-".contains(&byte));
     let quoted: Vec<_> = gateways.iter().filter(is_valid).map(|id| format!("'{id}'")).collect();
     for ids in quoted.chunks(IDS_PER_EXPRESSION_MAX) {

@@ -40,11 +40,13 @@ pub(super) fn header_mutation(name: &str, mutations: Mutations) -> Option<NamedF
         .then(|| NamedFilter::new(name, &HeaderMutation { mutations: Some(mutations), ..Default::default() }))
 }
 
-/// `operator`: the command operator that reads a header of the same message.
+/// Encodes header operations as Envoy's mutations. `operator` is the command operator that reads a header of the same
+/// message.
 fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
     use HeaderAppendAction::{AddIfAbsent, AppendIfExistsOrAdd, OverwriteIfExistsOrAdd};
     let append = |name: &str, value: &str, action| Action::Append(header_option(name, value, action));
-    // Another spelling stays if the value reads it, or if an earlier operation has written it.
+    // A request header is removed in all its spellings, such as with `_` for `-`. Only the exact name is removed if the
+    // value reads another spelling, or if an earlier operation has written one.
     let remove = |name: &str, value: &str, written: &[&str]| {
         let is_needed = headers_read(value, operator).any(|read| is_other_spelling(name, read))
             || written.iter().any(|other| is_other_spelling(name, other));
@@ -59,15 +61,16 @@ fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
     for header_operations in all {
         for (from, to) in &header_operations.copy {
             let value = format!("%{operator}({from})%");
-            // Without the source, the target would keep what the client has sent.
+            // The target header is removed first. If the source header is missing, the target would otherwise keep the
+            // client's value.
             actions.push(remove(to, &value, &written));
             actions.push(append(to, &value, OverwriteIfExistsOrAdd));
             written.push(to.as_str());
         }
         actions.extend(header_operations.remove.iter().map(|name| remove(name, "", &written)));
         for (name, value) in &header_operations.set {
-            // An empty value is not set, so the header would keep what the client has sent. So would its other
-            // spellings.
+            // The header is removed before it is set. An empty value sets nothing, so the client's value would stay.
+            // The client's other spellings of the name would stay, too.
             let has_spellings = operator == REQUEST_OPERATOR && name.contains(is_separator);
             let is_read = headers_read(value, operator).any(|read| read.eq_ignore_ascii_case(name));
             if (value.is_empty() || value.contains('%') || has_spellings) && !is_read {

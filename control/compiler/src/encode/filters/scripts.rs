@@ -24,7 +24,7 @@ pub(super) fn encode(source: &Source, script: &Script, closed: Option<&Closed>, 
     };
     let list = called_ports.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
     let mut context = Vec::from_iter((!list.is_empty()).then(|| (CALLED_PORTS_KEY, string_value(&list))));
-    // A closed script fails by an error, which must not be skipped.
+    // A closed script fails requests by raising an error, so its errors are never skipped.
     context.extend((script.skips_errors && closed.is_none()).then(|| (SKIPS_ERRORS_KEY, string_value("true"))));
     let (namespace, name) = source.names();
     let config = Lua {

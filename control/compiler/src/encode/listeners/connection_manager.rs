@@ -118,8 +118,8 @@ impl ListenerEncoder<'_> {
             // nginx proxies by HTTP/1.0 by default. Istio responds to that with 426, unless `PILOT_HTTP10` is set.
             http_protocol_options: (!is_gateway)
                 .then(|| Http1ProtocolOptions { accept_http_10: true, ..Default::default() }),
-            // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without
-            // a key.
+            // Extended CONNECT carries WebSockets over HTTP/2 between proxies. It is off at a gateway, where browsers
+            // would use it too, and Envoy would forward their WebSockets without a `Sec-WebSocket-Key`.
             http2_protocol_options: (!is_gateway)
                 .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
             common_http_protocol_options: settings
@@ -153,7 +153,8 @@ impl ListenerEncoder<'_> {
         let mut table = single_route(cluster.clone(), format!("inbound|http|{port}"), to_workload(cluster));
         table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
         if !self.proxy.client.has(Feature::HeaderTrust) {
-            // Callers trust this header to come from a sidecar, and not from its workload.
+            // Callers trust that only a sidecar sets the header which reports a closed connection to its workload. So
+            // the workload's own copy is removed.
             table.response_headers_to_remove.push(WORKLOAD_CLOSED_HEADER.to_owned());
         }
         table
@@ -170,7 +171,8 @@ impl ListenerEncoder<'_> {
         } else {
             PathWithEscapedSlashesAction::KeepUnchanged
         });
-        // Istio always forwards the normalized path, which breaks signed URLs. So does Envoy, which ignores this field.
+        // A sidecar forwards the original path. Istio always forwards the normalized path, which breaks signed URLs.
+        // Envoy ignores this field, and does the same as Istio.
         if normalization == Normalization::Default && self.listener.role != ListenerRole::Gateway {
             manager.path_normalization_options = Some(PathNormalizationOptions {
                 forwarding_transformation: Some(PathTransformation::default()),
@@ -201,7 +203,8 @@ impl ListenerEncoder<'_> {
         if is_checked && !self.proxy.client.has(Feature::ConnectionRechecks) {
             let options = manager.common_http_protocol_options.get_or_insert_default();
             options.max_connection_duration = Some(ENVOY_MAX_CONNECTION_DURATION);
-            // Closing an idle connection would race with its next request.
+            // Envoy closes an HTTP/1.1 connection only after a response, because closing an idle one would race with
+            // its next request.
             manager.http1_safe_max_connection_duration = true;
             manager.drain_timeout = Some(ENVOY_DRAIN_TIMEOUT);
         }

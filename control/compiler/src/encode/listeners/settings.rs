@@ -16,7 +16,7 @@ use types::{
 use super::{ListenerEncoder, proxy_headers::appends_for_gateways, telemetry};
 use crate::encode::wire::{fields, metadata, string_value};
 
-/// Each field is the value of one [`SettingKind`].
+/// The effective settings of a listener. Each field is the value of one [`SettingKind`].
 #[derive(Default)]
 pub(super) struct Settings<'a> {
     pub(super) expects_proxy_protocol: bool,

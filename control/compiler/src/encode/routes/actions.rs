@@ -140,7 +140,7 @@ pub(super) fn redirect(redirect: &Redirect, ends_with_slash: bool) -> Action {
     })
 }
 
-/// What replaces the matched characters, if `segments` replace the matched segments.
+/// Envoy's `prefix_rewrite` for a rewrite that replaces the matched path segments by `segments`.
 fn new_prefix(segments: &str, ends_with_slash: bool) -> String {
     if ends_with_slash || segments.is_empty() { format!("{segments}/") } else { segments.to_owned() }
 }

@@ -22,7 +22,8 @@ pub(super) fn encode(matched: &HttpMatch) -> impl Iterator<Item = RouteMatch> {
         PathMatch::Any => vec![PathSpecifier::Prefix("/".to_owned())],
         PathMatch::Exact(path) => vec![PathSpecifier::Path(path.clone())],
         PathMatch::Prefix(prefix) => vec![PathSpecifier::Prefix(prefix.clone())],
-        // gRPC lacks `path_separated_prefix`, and a rewrite needs another replacement for each of the two.
+        // A prefix of segments becomes two matches: the exact path, and the prefix with a slash. gRPC lacks
+        // `path_separated_prefix`, and a rewrite needs a different replacement for each match.
         PathMatch::Segments(path) => vec![PathSpecifier::Path(path.clone()), PathSpecifier::Prefix(format!("{path}/"))],
         PathMatch::Regex(text) => vec![PathSpecifier::SafeRegex(regex(text))],
         PathMatch::Connect => vec![PathSpecifier::ConnectMatcher(ConnectMatcher::default())],

@@ -80,7 +80,8 @@ fn mesh_names(clients: &MeshClients, excludes_reserved: bool) -> Vec<SubjectAltN
         san(if excludes_reserved { safe_regex_matcher(&workloads_of(&prefix)) } else { prefix_matcher(prefix) })
     };
     let of_identity = |uri: &String| {
-        // A reserved name is spoiled, and not removed. Without any matcher, Envoy would accept every client.
+        // A reserved SPIFFE ID gets a prefix so that it never matches. Removing it could leave no matcher, and Envoy
+        // would then accept every client.
         let is_excluded = excludes_reserved && SpiffeId::parse(uri).is_ok_and(|id| id.is_reserved());
         san(exact_matcher(if is_excluded { format!("!{uri}") } else { uri.clone() }))
     };
@@ -155,7 +156,7 @@ fn san_matcher(name: &str) -> SubjectAltNameMatcher {
 
 /// A regex for the SANs and subjects that are, or contain, a SPIFFE ID of another trust domain.
 pub(in crate::encode) fn identities_outside(trust_domain: &str) -> String {
-    // In older Envoys, a dot does not match a byte that is not UTF-8.
+    // The regex uses `\C` for any byte, because in older Envoys a dot does not match a byte that is not UTF-8.
     let others = without_prefixes(&[&format!("{trust_domain}/")]).replace(".*", r"\C*");
     format!(r"(?i)\C+spiffe://\C*|spiffe://{others}")
 }

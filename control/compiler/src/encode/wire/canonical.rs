@@ -65,7 +65,7 @@ pub(crate) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
     sorted(map_fields.0, message).unwrap_or_else(|| message.to_vec())
 }
 
-/// `None` if the bytes are not a valid message.
+/// An encoded message with its map entries sorted. `None` if the bytes are not a valid message.
 fn sorted(map_fields: &[(u32, Field)], message: &[u8]) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(message.len());
     let mut maps = Vec::<(u32, Vec<u8>)>::new();

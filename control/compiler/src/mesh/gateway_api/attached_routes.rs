@@ -26,7 +26,8 @@ impl Mesh {
             routes.cloned().map(ByAge).collect()
         };
         let of_route = |key: &ByAge| {
-            // A route that was deleted and created again has another key.
+            // The key includes the route's age. So the old key of a route that was deleted and created again no longer
+            // exists.
             let stored = snapshot.get(key.0.id()).filter(|stored| ByAge(Arc::clone(stored)) == *key)?;
             Some(listeners_of(Resolver::of(self), Route::of(stored)?))
         };

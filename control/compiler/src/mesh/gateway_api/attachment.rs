@@ -189,7 +189,7 @@ impl<'a> Resolver<'a> {
 
     fn backend_name(self, backend: &Backend<'_>) -> Result<String, ConditionError> {
         let target = backend.target;
-        // Istio's way to name the host of a `ServiceEntry`.
+        // The backend kind `Hostname` is Istio's way to name the host of a `ServiceEntry`.
         if (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname") {
             return Ok(target.name.to_owned());
         }

@@ -105,7 +105,7 @@ impl<'a> Class<'a> {
         let dialect = match (controller.map(String::as_str), name) {
             (Some(CONTROLLER), _) | (None, "meshstore") => Dialect::Standard,
             (Some(NGINX_CONTROLLER), _) => Dialect::Nginx,
-            // In Kubernetes, Istio may run beside this mesh.
+            // Istio's classes count as ours only outside Kubernetes. In Kubernetes, Istio may run beside this mesh.
             (Some("istio.io/ingress-controller"), _) if !stored?.resource.is_from_kubernetes() => Dialect::Istio,
             (None, "istio") => Dialect::Istio,
             _ => return None,

@@ -46,7 +46,8 @@ impl ServedIngress<'_> {
             Some(Ok(entries)) => translate(entries, &setting.field()),
             Some(Err(finding)) => finding.into(),
         };
-        // The authorization service may decide by a header that it would not get.
+        // Any header that cannot be sent closes the routes, because the authorization service may base its decision on
+        // that header.
         for finding in &mut headers.findings {
             finding.closes = true;
         }

@@ -39,7 +39,8 @@ pub(crate) struct IngressHost<'a> {
     /// The namespace that decides the settings of the whole host. That is the owner's namespace if it has an Ingress
     /// for exactly this host, and otherwise the namespace of the oldest Ingress.
     pub(crate) decider: &'a str,
-    /// By the namespaces that have Ingresses of tenants. The empty key is for all other namespaces.
+    /// The host-wide settings for each namespace that has Ingresses of tenants. The empty key is for all other
+    /// namespaces.
     shared: OnceLock<BTreeMap<String, SharedSettings>>,
 }
 
@@ -78,7 +79,7 @@ pub(crate) enum PathKind {
     Characters,
     /// A regular expression that ignores case, and is anchored only at the start.
     Regex,
-    /// nginx redirects this path to the location that has a final slash more.
+    /// A path without its trailing slash, which nginx redirects to the location with that slash.
     AddsSlash,
     /// Everything else, for the default backend.
     Default,

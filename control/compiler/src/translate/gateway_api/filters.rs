@@ -38,7 +38,7 @@ impl Translation<'_> {
             let Err(reason) = self.add_filter(&mut all, spec, &owner.at(format_args!("filters[{index}]"))) else {
                 continue;
             };
-            // Only a mirror may be skipped.
+            // A filter that cannot be resolved fails the requests. Only a mirror may be skipped instead.
             if spec.external_auth.is_some() {
                 all.failure = Some((Cause::Unenforceable, reason.clone()));
             } else if spec.request_mirror.is_none() {
@@ -76,7 +76,7 @@ impl Translation<'_> {
             kinds.push(PolicyKind::Mirror(destination, Fraction::of_percent(mirror.percentage())));
         }
         if let Some(auth) = &spec.external_auth {
-            // A caller could evade a check in its own sidecar.
+            // ExternalAuth is refused for a Service's route, because a caller could evade a check in its own sidecar.
             if self.attachment_point == AttachmentPoint::Sidecar {
                 let message =
                     "only a Gateway enforces ExternalAuth, so these requests fail: use an AuthorizationPolicy";

@@ -239,7 +239,8 @@ impl<'a> Translation<'a> {
         let url = template.for_host(self.host.name)?;
         // With `$host`, the Ingress chooses the server, also in the URL of its class.
         let is_fixed = template.for_host("").is_some_and(|other| other.host == url.host);
-        // An Ingress that reads more of the response than its class has listed also needs its own permission.
+        // If the Ingress's snippet reads headers of the authorization response, the Ingress needs its own permission to
+        // call that service, even for the URL of its class.
         let snippet = ingress.annotations.get(settings::CONFIGURATION_SNIPPET);
         let reads_response = snippet.is_some_and(|own| own.text.contains("$upstream_http_"));
         let source = if is_fixed && !reads_response {
@@ -306,7 +307,7 @@ pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Resu
 /// the original `Host`, because a client could evade the policy by its own `X-Forwarded-Host`.
 fn may_check_host(Resolver { snapshot, registry, .. }: Resolver<'_>, location: &Location<'_>) -> bool {
     let own = location.ingress.namespace();
-    // An `ExternalName` can lead to another namespace.
+    // The backend is resolved first, because an `ExternalName` can lead to a Service of another namespace.
     let service = location.backend.service.as_ref();
     let host = service.and_then(|service| registry.resolve(&snapshot.domain.fqdn(&service.name, own), own));
     let namespace = host.map_or(own, |host| host.namespace());
@@ -331,7 +332,7 @@ fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeader
     let header = annotations.value(settings::FORWARDED_FOR_HEADER).to_ascii_lowercase();
     let ranges = annotations.get(settings::PROXY_REAL_IP_CIDR);
     let everywhere = || vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
-    // Without ranges, the listener's number of trusted hops decides.
+    // Without `proxy-real-ip-cidr`, the listener's number of trusted hops decides the client's address.
     let listener_decides = trusts_proxy && header == "x-forwarded-for" && ranges.is_none();
     ForwardedHeaders {
         port,
@@ -339,7 +340,8 @@ fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeader
         keeps_hops: trusts_proxy && is_on(settings::COMPUTE_FULL_FORWARDED_FOR),
         allows_underscores: is_on(settings::ENABLE_UNDERSCORES_IN_HEADERS),
         real_ip_header: if reads_header && !listener_decides { header } else { String::new() },
-        // Without ranges the listener would decide, which prefers `X-Forwarded-For` to the PROXY protocol.
+        // With the PROXY protocol, the trusted ranges default to all addresses. Without ranges, the listener would
+        // choose the client's address, and would prefer `X-Forwarded-For` to the PROXY protocol.
         trusted_ranges: ranges.cloned().or_else(|| has_proxy_protocol.then(everywhere)).unwrap_or_default(),
     }
 }
@@ -349,7 +351,7 @@ fn client_limits(id: &Id, annotations: Annotations<'_>) -> Option<ClientLimits> 
         [settings::LIMIT_RPS, settings::LIMIT_RPM, settings::LIMIT_CONNECTIONS].map(|one| annotations.value(one));
     let [per_second, per_minute, concurrent_requests_max] = limits;
     let burst_factor = u64::from(annotations.value(settings::LIMIT_BURST_MULTIPLIER));
-    // In nginx, the burst is what may follow the first request.
+    // In nginx, the burst counts only the requests after the first, so the bucket holds one more.
     let rate = |requests: u32, per| Rate::new(requests.into(), per, u64::from(requests) * burst_factor + 1);
     (limits != [0; 3]).then(|| ClientLimits {
         id: format!("ingress/{}/{}", id.namespace, id.name),

@@ -92,7 +92,7 @@ pub(super) fn by_credentials(ingress: ServedIngress<'_>, mut route: HttpRoute) -
     }
     for policy in &mut route.policies {
         if let PolicyKind::BasicAuth(auth) = &*policy.kind {
-            // A browser sends a password only after a challenge.
+            // The 401 response gets a Basic challenge, because a browser sends a password only after one.
             let challenge = format!("Basic realm={:?}", auth.realm.replace('%', "%%"));
             let headers = vec![("www-authenticate".to_owned(), challenge)];
             policy.kind = Arc::new(PolicyKind::StatusHeaders { statuses: &[401], headers });

@@ -20,7 +20,7 @@ use crate::{
     translate::{common::origin_match, source_of},
 };
 
-/// For nginx, 0 tries are as many as there are endpoints.
+/// The most tries of a request. It also stands for 0, which nginx takes as one try for each endpoint.
 const TRIES_MAX: u32 = 10;
 
 impl<'a> Translation<'a> {
@@ -36,8 +36,8 @@ impl<'a> Translation<'a> {
         routes.extend(of_snippets.http);
         // Usually all Ingresses of a host agree, and one route redirects for them.
         let agree = self.host.ingresses.iter().all(|one| {
-            // An alias or a fallback may have the routes of one namespace alone, which then need a redirect of their
-            // own.
+            // An alias or a fallback may get the routes of only one tenant's namespace, so that namespace needs its own
+            // redirect to HTTPS.
             let have_tenant = || [one, &oldest].iter().any(|one| is_by_tenant(self.resolver.snapshot, one.stored));
             self.https_redirect(*one) == self.https_redirect(oldest)
                 && (one.namespace() == oldest.namespace() || !have_tenant())
@@ -56,7 +56,8 @@ impl<'a> Translation<'a> {
             }
             routes.extend(self.location_routes(location));
         }
-        // The rules without a host get only the requests for hosts that no Ingress names.
+        // A wildcard host ends with a 404 route, because the rules without a host get only the requests for hosts that
+        // no Ingress names.
         routes.extend(self.host.name.starts_with("*.").then_some(not_found));
         routes
     }
@@ -82,7 +83,8 @@ impl<'a> Translation<'a> {
             url = url.replace(SERVER_NAME, self.host.name);
         }
         if self.host.class.settings().value(settings::USE_FORWARDED_HEADERS) {
-            // The gateway has then removed this header, unless it has the host of the public URL.
+            // With `use-forwarded-headers`, the redirect prefers `X-Forwarded-Host`. The gateway has removed that
+            // header unless it has the host of the public URL.
             url = url.replace("%REQ(:authority)%", "%REQ(x-forwarded-host?:authority)%");
         }
         let changes = HeaderChanges { set: [("location".to_owned(), url)].into(), ..HeaderChanges::default() };

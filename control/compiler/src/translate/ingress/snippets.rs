@@ -32,8 +32,8 @@ impl Translation<'_> {
         let snippet = Snippet::joined(keys.into_iter().filter_map(|key| self.host.class.settings().get(key)));
         let base = LazyCell::new(|| self.base_of_host(self.class_source(), "", locations));
         let inherited = &self.host.shared("").snippet_headers;
-        // A block names the expression of each path that takes precedence. The class's routes are not confined, so they
-        // must not have a tenant's costly one.
+        // The routes of a snippet's `location` block repeat the regular expression of each Ingress path that takes
+        // precedence. The class's routes are not confined, so they must omit a tenant's expression that is too costly.
         let is_cheap = |location: &&Location<'_>| {
             let id = location.ingress.stored.id();
             let costly = self.resolver.mesh.quota.costly(&id.namespace);
@@ -54,7 +54,7 @@ impl Translation<'_> {
         let Some(snippet) = snippet else { return };
         let mut base =
             self.base_of_host(self.source(ingress, settings::SERVER_SNIPPET), ingress.namespace(), locations);
-        // By this rule, the quota and the `RouteSettings` of the Ingress apply to the routes.
+        // The routes get a rule of the Ingress, so that its quota and its `RouteSettings` apply to them.
         base.rules.push(Rule { source: base.source.clone(), name: String::new() });
         let inherited = &self.host.shared(ingress.namespace()).snippet_headers;
         let asks_for_credentials = ingress.has_authenticating_settings(self.resolver.snapshot);
@@ -73,8 +73,8 @@ impl Translation<'_> {
 
     /// The base route for all requests of the host. `namespace` is empty for a snippet of the class.
     fn base_of_host(self, source: Source, namespace: &str, locations: &[Location<'_>]) -> HttpRoute {
-        // Each case replaces this action. A closed case revokes these backends, which ends its open streams and refuses
-        // the ambiguous spellings of its path.
+        // Each case of a snippet replaces this forwarding action. A case that is closed revokes these backends, which
+        // ends its open streams and refuses the ambiguous spellings of its path.
         let destinations = locations.iter().filter_map(|location| self.destination(location).ok());
         let backends: BTreeMap<_, _> = destinations.map(|to| (to.host.clone(), Backend::new(to, 0))).collect();
         let mut base =
@@ -148,7 +148,8 @@ impl Translation<'_> {
 /// The cases of a snippet within a `server` block. nginx runs `if`, `return` and `rewrite` first, and then selects one
 /// location among the blocks of the snippet and the paths of the Ingresses.
 fn server_cases<'a>(snippet: &'a Snippet, locations: &'a [Location<'a>]) -> impl Iterator<Item = Case> + 'a {
-    // One namespace's regular expression must not lift a block from the paths that another namespace serves.
+    // On a host that namespaces share, regex paths do not take precedence over a snippet's `location` block. One
+    // namespace could otherwise disable that block for the paths of another.
     let is_shared = locations.iter().any(|one| one.ingress.namespace() != locations[0].ingress.namespace());
     let rivals = locations.iter().filter(move |one| !is_shared || one.kind != PathKind::Regex);
     let of_blocks = snippet.locations.iter().flat_map(move |block| {

@@ -119,7 +119,8 @@ fn qualified_matches(entry: &Entry<'_>) -> Vec<HttpMatchRequest> {
     matches
 }
 
-/// `None` unless each inner match lies within an outer one.
+/// Merges the matches of a delegate (`inner`) with those of its root (`outer`). `None` unless each inner match lies
+/// within an outer one.
 fn merge_matches(outer: &[HttpMatchRequest], inner: &[HttpMatchRequest]) -> Option<Vec<HttpMatchRequest>> {
     if outer.is_empty() || inner.is_empty() {
         return Some([outer, inner].concat());
@@ -147,7 +148,7 @@ fn merge_match(outer: &HttpMatchRequest, inner: &HttpMatchRequest) -> Option<Htt
         method: string_match(&outer.method, &inner.method)?,
         authority: string_match(&outer.authority, &inner.authority)?,
         headers: merge_conditions(&outer.headers, &inner.headers, includes)?,
-        // A match is narrower if it excludes more.
+        // For `withoutHeaders` the comparison is reversed, because a match is narrower if it excludes more.
         without_headers: merge_conditions(&outer.without_headers, &inner.without_headers, |outer, inner| {
             includes(inner, outer)
         })?,

@@ -57,7 +57,8 @@ pub(super) fn check_hosts(snapshot: &Snapshot, references: &mut References) {
     }
 }
 
-/// An Istio Gateway does not name its proxies, so the server of any may share them.
+/// Whether a listener or a server serves `host` by plain HTTP on the port of ACME challenges. The servers of all Istio
+/// Gateways count, because any of them may run on the same proxies.
 fn has_plain_http(stored: &StoredResource, snapshot: &Snapshot, host: &str) -> bool {
     let listeners = stored.spec::<KubernetesGateway>().into_iter().flat_map(|gateway| &gateway.listeners);
     let mut listeners = listeners.filter(|listener| listener.port == CHALLENGE_PORT);

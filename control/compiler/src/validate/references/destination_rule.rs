@@ -18,7 +18,8 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<StoredResource>, mesh: 
     let id = stored.id();
     let host = mesh.snapshot.domain.fqdn(&rule.host, &id.namespace);
     check_host(rule, &host, id, mesh, references);
-    // Most rules have subsets only. They read no more, so few other changes check them again.
+    // Most destination rules have only subsets. Returning early keeps their dependencies small, so few other changes
+    // cause them to be checked again.
     if rule.policies().next().is_none() {
         return;
     }

@@ -14,7 +14,7 @@ use crate::mesh::{Mesh, Peer, east_west_gateway::cluster_name};
 /// Checks that each cluster has a name and a trust domain of its own.
 pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
     let mut owners = BTreeMap::from([(trust_domain.as_str(), "this cluster".to_owned())]);
-    // Policies would treat the workloads of such a peer as local ones.
+    // A peer must not have one of our trust domain aliases, because policies would treat its workloads as local ones.
     for alias in &mesh.snapshot.mesh_config.trust_domain_aliases {
         owners.entry(alias.as_str()).or_insert_with(|| "trustDomainAliases of the MeshConfig".to_owned());
     }

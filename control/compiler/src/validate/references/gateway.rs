@@ -35,7 +35,8 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
                         "give the selectors a common key with different values",
                     );
                 } else if other.id() != stored.id() && server.is_plain_tcp() && earlier.is_plain_tcp() {
-                    // A renamed Gateway is in this state until its tool deletes the old one.
+                    // The server is only reported as shadowed, because a renamed Gateway conflicts with its old copy
+                    // until the tool deletes that.
                     references.shadowed(code, stored.id(), field, &message, "use another one");
                 } else {
                     references.conflict(code, stored.id(), field, message, "use another one");

@@ -39,7 +39,7 @@ pub(super) fn check<'a>(stored: &'a StoredResource, translator: &Translator<'a>,
     let Some((class, ingress)) =
         Class::of_ingress(snapshot, stored).and_then(|class| Some((class, class.serve(stored)?)))
     else {
-        // In Kubernetes, another controller serves it.
+        // This mesh does not serve the Ingress. That gets no warning in Kubernetes, where another controller serves it.
         return references.warnings.extend((!stored.resource.is_from_kubernetes()).then(|| unserved(stored, mesh)));
     };
     let mut found = findings(translator, class, ingress);
@@ -85,7 +85,8 @@ pub(crate) fn findings_after_move<'a>(
 
 /// The annotations that are not honoured, and the conflicts with other Ingresses.
 fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIngress<'a>) -> BTreeSet<Finding> {
-    // The main Ingress decides all but how requests reach the canary.
+    // A canary's annotations close no route, because the main Ingress decides everything but which requests reach the
+    // canary.
     let applies = |finding: &Finding| !(ingress.is_canary() && finding.closes);
     let mut found: BTreeSet<_> = ingress.annotations.findings().iter().filter(|one| applies(one)).cloned().collect();
     found.extend(ingress.header_findings(class.snapshot).into_iter().filter(applies));
@@ -110,7 +111,8 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
             found.insert(Finding::warning(setting.field(), message, ""));
         }
         found.extend(displaced_snippet(&merged.host, ingress));
-        // The default backend of an Ingress with hosts still serves those.
+        // An Ingress with rules gets no warning if its default backend is unused for `*`, because that backend still
+        // serves the Ingress's own hosts.
         let matters = |one: &Location<'_>| {
             merged.host.name != "*" || one.kind != PathKind::Default || ingress.spec.rules.is_empty()
         };

@@ -17,7 +17,7 @@ pub(super) fn check(id: &Id, code: &str, mesh: &Mesh, references: &mut Reference
     let mut seen = BTreeSet::new();
     let named = lua::Scan::new(code).calls().into_iter().filter_map(|(line, cluster)| Some((line, cluster?)));
     for (line, cluster) in named.filter(|(_, cluster)| seen.insert(*cluster)).take(CLUSTERS_MAX) {
-        // The resource's own validation warns of any other name.
+        // Only outbound clusters are checked here. The script's own validation warns of any other cluster name.
         let Some(ClusterName::Outbound { port, subset, host }) = ClusterName::parse(cluster) else { continue };
         let first = references.unresolved.len();
         let full = mesh.snapshot.domain.fqdn(host, &id.namespace);

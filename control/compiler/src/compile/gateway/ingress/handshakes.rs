@@ -34,7 +34,7 @@ pub(super) struct Handshakes<'a> {
 }
 
 impl ClientCas {
-    /// The name of their SDS secret. It differs from the name of any certificate.
+    /// The name of the SDS secret with these client CAs. It differs from the name of any certificate's secret.
     pub(super) fn secret_name(&self) -> String {
         format!("Ingress/{}", names::secret(&self.secret))
     }
@@ -87,8 +87,8 @@ impl Handshakes<'_> {
         let NamedHandshake { namespace, own } = named?;
         let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
         let inherited: Vec<_> = wider.filter_map(|wider| wildcards.get(&*wider)?.as_ref()?.own.as_ref()).collect();
-        // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another
-        // namespace's tenant.
+        // A server name without a filter chain gets the chain of a wildcard that covers it. That wildcard must not
+        // belong to a tenant of another namespace.
         let snapshot = self.ingress.class.snapshot;
         let usable = inherited.iter().position(|(author, _)| !is_confined_in(snapshot, author, &namespace));
         let mut handshake = match (&own, usable) {
@@ -117,7 +117,8 @@ impl Handshakes<'_> {
     fn named(&self, name: &str) -> Option<NamedHandshake> {
         let class = self.ingress.class;
         let mut named = self.ingress.host_with(name).map(|(host, _)| self.of_host(&host));
-        // A wildcard would pass through the connections of all hosts that have the default certificate.
+        // TLS passthrough is ignored for a wildcard host. It would also take the connections of all covered hosts that
+        // use the default certificate.
         if let Some(NamedHandshake { own, .. }) = &mut named {
             own.take_if(|(_, own)| name.starts_with('*') && matches!(own, Handshake::Passthrough(_)));
         }
@@ -150,7 +151,8 @@ impl Handshakes<'_> {
             (None, None, None) => None,
             (None, certificate, clients) => Some(Handshake::Terminate { certificate, clients }),
         };
-        // Several Ingresses may have added to the handshake, so it has the least authority of them.
+        // Several Ingresses may have contributed to the TLS handshake. If a tenant has written any of them, that one
+        // counts as the author, since it has the least authority.
         let author = host.deciding().map(|one| one.stored).max_by_key(|stored| is_by_tenant(snapshot, stored));
         let author = author.and_then(|author| snapshot.get(author.id())).cloned();
         NamedHandshake { namespace: host.decider.to_owned(), own: author.zip(handshake) }

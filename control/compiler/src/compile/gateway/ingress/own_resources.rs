@@ -39,7 +39,7 @@ use crate::{
 /// The resources of one gateway. A clone shares most of its memory.
 #[derive(Clone, Debug, Default)]
 pub(in crate::compile) struct IngressResources {
-    /// The address and the number of the port for HTTPS that they were compiled for.
+    /// The address and the number of the HTTPS port for which these resources were compiled.
     port: Option<(SocketAddr, u16)>,
     wildcards: WildcardHandshakes,
     names: Collection<Arc<str>, Arc<NameResources>>,
@@ -187,7 +187,8 @@ impl Gateways<'_> {
         confined.filter_map(|service| self.dns_cluster(&service)).collect()
     }
 
-    /// `None` for a service of the registry. As in ingress-nginx, the server's certificate is not verified.
+    /// The DNS cluster of an authorization service. `None` if the service is in the service registry. As in
+    /// ingress-nginx, the server's certificate is not verified.
     fn dns_cluster(self, service: &Confined<Destination>) -> Option<Cluster> {
         let Destination { host, port, endpoints: Endpoints::Dns { has_tls, limits }, .. } = &**service else {
             return None;

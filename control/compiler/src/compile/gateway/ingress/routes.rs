@@ -37,7 +37,8 @@ impl IngressPort<'_> {
                 table.host(domain).lists.push(list.clone());
             }
         }
-        // In nginx, only a name that is too deep for a wildcard gets to the rules without a host.
+        // An Ingress wildcard matches only one label. In nginx, a name with more labels falls back to the rules without
+        // a host, but no other named host does.
         table.add_fallback("*", |host| host.starts_with("*.") || self.class.dialect != Dialect::Nginx);
         if self.class.dialect == Dialect::Nginx {
             table.prepend("*", parts.compile([health_route()]));
@@ -105,7 +106,8 @@ impl IngressPort<'_> {
                 }
             }
         }
-        // A changed wildcard makes the whole table be assembled, so an unchanged result must not count.
+        // Only the domains whose routes really differ are reported, because a changed wildcard causes the whole route
+        // table to be assembled again.
         let with_list = |routes: &Option<Arc<DomainRoutes>>| routes.clone().filter(|routes| routes.list.is_some());
         differences
             .into_iter()

@@ -92,7 +92,8 @@ fn product_policies(products: &[Product]) -> Vec<(String, Policy)> {
             .push((format!("apiproduct/{namespace}/{}", names.join(",")), Policy { condition, ..policy(protected) }));
     }
     if !policies.is_empty() {
-        // An application could read such an authority as the host of a product.
+        // An authority with unusual characters is denied, because an application could read it as the host of an API
+        // product.
         policies.push(("api-invalid-host".to_owned(), policy(not(header_matches(":authority", VALID_AUTHORITY)))));
     }
     policies

@@ -19,7 +19,7 @@ pub(super) fn has_name(names: &[String]) -> Option<Expr> {
             Some(call(None, "_||_", vec![is_equal, is_part]))
         }
         _ => {
-            // A balanced tree stays within protobuf's limit on nesting.
+            // The names form a balanced tree of ORs, which stays within protobuf's limit on nesting.
             let (left, right) = names.split_at(names.len() / 2);
             Some(call(None, "_||_", vec![has_name(left)?, has_name(right)?]))
         }
