@@ -25,7 +25,7 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     let id = || peer::identity(Some(peer));
     match callers {
         Unauthenticated => Ok(()),
-        // The store applies its rule to this identity.
+        // Any identity passes here, because the store checks that identity's permissions itself.
         Store(_) => id().map(drop),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
         Members | UsersAndMembers | WorkloadsAndMembers if id()?.has_service_account(SYSTEM_NAMESPACE, "server") => {

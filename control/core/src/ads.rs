@@ -51,7 +51,7 @@ pub struct Ads {
     config: Arc<Config>,
     pub(crate) streams: StreamLimiter,
     pub(crate) admission: SyncAdmission,
-    /// For state-of-the-world streams, of which gRPC opens one for each target.
+    /// Counts the state-of-the-world streams, of which gRPC opens one for each target.
     sotw_streams: StreamLimiter,
 }
 
@@ -89,7 +89,8 @@ impl Ads {
     ) -> Result<Responses<F::Response>, Status> {
         let open = match F::PROTOCOL {
             Protocol::Delta => self.streams.open(&request)?,
-            // gRPC would reopen an evicted stream immediately, and so evict the next.
+            // A stream beyond the limit is rejected, and evicts no older one. gRPC would reopen an evicted stream
+            // immediately, and so evict the next.
             Protocol::StateOfTheWorld => self.sotw_streams.open_with(&request, Overflow::Reject)?,
         };
         self.admission.admit().await;

@@ -64,7 +64,7 @@ pub struct MeshApi {
     /// The memory of the parsed files of one request, unless an administrator sends it.
     pub(crate) decoded_bytes_max: usize,
     pub(crate) admission: Admission,
-    /// For reads of the history, which may be long and must not delay changes.
+    /// The queue for reads of the history, which may be long and must not delay changes.
     pub(crate) history_admission: Admission,
     /// Counts the streams of `Watch`.
     pub(crate) watches: StreamLimiter,
@@ -167,7 +167,7 @@ impl MeshApi {
         })
     }
 
-    /// `planned_on`: as for [`Self::apply_as`].
+    /// Deletes resources as `author`. `planned_on` is as for [`Self::apply_as`].
     async fn delete_as(
         self,
         author: Caller,
@@ -178,7 +178,8 @@ impl MeshApi {
             request;
         let attribution = attribution(&author, message)?;
         let Documents { parsed, mut errors, .. } = self.read(&author, sources, default_namespace.clone()).await?;
-        // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
+        // A deletion ignores errors in a document's `spec`. Otherwise the document that `get` shows for an unreadable
+        // resource could not delete that resource.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
         errors.retain(|diagnostic| !diagnostic.field.starts_with("spec.") || !named.contains(&diagnostic.resource));
         let mut keys: Vec<_> = parsed.iter().map(|parsed| Key::from(&parsed.resource.id)).collect();
@@ -290,7 +291,7 @@ impl MeshApi {
         sources: Vec<proto::mesh::Source>,
         default_namespace: String,
     ) -> Result<Documents, Status> {
-        // Each resource and each diagnostic gets a copy of it.
+        // The default namespace is bounded, because each resource and each diagnostic gets a copy of it.
         if default_namespace.len() > NAMESPACE_BYTES_MAX {
             return Err(Status::invalid_argument(format!("a namespace has at most {NAMESPACE_BYTES_MAX} characters")));
         }

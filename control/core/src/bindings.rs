@@ -38,7 +38,7 @@ pub(crate) async fn certificate_of(
 ) -> Result<Option<IssuedCertificate>, Status> {
     let Some(ca_log) = ca_log else { return Ok(None) };
     let serial = stream.serial().ok_or_else(|| Status::unauthenticated("the certificate is not one of this mesh"))?;
-    // A certificate without a record binds nothing.
+    // A certificate that the CA log has no record of binds no labels.
     Ok(Some(ca_log.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
         spiffe_id: stream.spiffe_id().clone(),
         serial,
@@ -91,7 +91,8 @@ pub(crate) fn check_claims(
         if certificate.is_recorded {
             return Status::permission_denied(reason);
         }
-        // Not `PermissionDenied` either: after a restore, gateways have to serve with their last configuration.
+        // A proxy exits after `PermissionDenied`. After a restore of the CA log, gateways have to keep serving with
+        // their last configuration, so they get another status.
         Status::failed_precondition(format!(
             "the CA log was restored from a backup before this certificate, so {reason}"
         ))
@@ -104,7 +105,7 @@ pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Op
     let (namespace, service_account) = certificate.spiffe_id.service_account()?;
     let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, service_account.as_str());
     let entry = snapshot.get(&Id::new(Kind::WorkloadEntry, namespace.as_str(), &name))?.spec::<WorkloadEntry>()?;
-    // A StatefulSet reuses the names of its pods.
+    // The UID has to match, because a StatefulSet reuses the names of its pods.
     if entry.labels.get(pod::UID_LABEL) != Some(certificate.labels.get(pod::UID_LABEL)?) {
         return None;
     }

@@ -25,7 +25,7 @@ pub struct IssuedCertificate {
     pub is_granted: bool,
     /// The OIDC token by which it was obtained.
     pub jwt: Option<AttestedJwt>,
-    /// Whether the CA log has it. One that was restored from a backup lacks later certificates.
+    /// Whether the CA log has this certificate. A log that was restored from a backup lacks later certificates.
     pub is_recorded: bool,
 }
 
@@ -56,9 +56,9 @@ impl IssuedCertificate {
 pub enum RevokeTarget {
     /// The certificates of an identity, and its unused join tokens.
     Identity(SpiffeId),
-    /// The one with this serial number.
+    /// The certificate with this serial number.
     Serial([u8; 16]),
-    /// Those with these serial numbers, of which there are at most 256.
+    /// The certificates with these serial numbers, of which there are at most 256.
     Serials(Vec<[u8; 16]>),
 }
 

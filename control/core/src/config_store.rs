@@ -228,7 +228,8 @@ impl ConfigStore {
         Err(too_many_conflicts())
     }
 
-    /// If the alarms cannot be read, the commit fails by itself.
+    /// Whether the store has the alarm `NOSPACE`. False if the alarms cannot be read, since the commit then fails by
+    /// itself.
     async fn is_store_full(&self) -> bool {
         self.client
             .alarms()

@@ -69,6 +69,6 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
         publish: watch::Sender::new(None),
     };
     let author = Attribution::unrecorded(Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string()));
-    // There is no other resource to validate it against.
+    // A per-object commit suffices, because there is no other resource to validate the policy against.
     ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?.into_result().map(drop)
 }

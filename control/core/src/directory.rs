@@ -30,11 +30,13 @@ const KEY_PREFIX: &str = "/mesh/servers/";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Without a successful read for this time, a member that knows no leader has lost it. A usual election is shorter.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a member that does know a leader. It may be busy, or its disk may hang.
+/// Without a successful read for this time, even a member that knows a leader counts as having none. It may be busy, or
+/// its disk may hang.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A member without a leader closes the streams of about one proxy in this time.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(10);
-/// Another member is late while it has not renewed its lease for so long. Afterwards its proxies have failed over.
+/// Another member counts as late while the time since it last renewed its lease is in this range. After that time, its
+/// proxies have failed over.
 const LATE: Range<Duration> = Duration::from_secs(3)..Duration::from_secs(15);
 /// A stream that is opened on a member without a leader is closed after this time.
 const STALE_STREAM: Duration = Duration::from_secs(10);
@@ -74,7 +76,7 @@ pub(crate) fn load_resolution(stored: usize) -> usize {
     (stored / 100).max(4)
 }
 
-/// It is apart from the [`DirectoryState`], whose changes wake every stream.
+/// The members' numbers of proxies. They are kept apart from the [`DirectoryState`], whose changes wake every stream.
 #[derive(Debug, Default)]
 struct Loads {
     local: usize,
@@ -100,7 +102,7 @@ pub struct Directory {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DirectoryState {
-    /// By the ID of the member.
+    /// The listed members, by their IDs.
     servers: BTreeMap<String, ServerEntry>,
     has_leader: bool,
 }
@@ -284,7 +286,8 @@ impl DirectoryTask {
             let value = serde_json::to_vec(&entry).expect("names are written as JSON");
             Put { lease: Some(lease), ..Put::new(format!("{KEY_PREFIX}{}", local.member), value) }
         };
-        // After a restart, this may be another release.
+        // The first registration after a restart publishes the member's schema, because the member may now run another
+        // release.
         let schema = if self.is_listed { None } else { schemas::publish(&self.client, &local.member).await? };
         if let (Some(&(ref entry, Some(lease))), None) = (stored, &schema) {
             self.client.lease_keep_alive_once(lease).await?;

@@ -42,11 +42,11 @@ pub struct History {
 
 /// The entries that exist at one revision of the store.
 pub(crate) struct Index {
-    /// That revision.
+    /// The revision of the store at which the entries were listed.
     pub(crate) revision: Revision,
     /// The oldest revision after which all changes are recorded.
     start: Revision,
-    /// Oldest first.
+    /// The entries with their revisions, oldest first.
     entries: Vec<(Revision, EntryId)>,
 }
 

@@ -72,7 +72,7 @@ impl hosts_server::Hosts for Hosts {
         let DrainHostRequest { name, uncordon } = request.into_inner();
         let mut changes = Vec::new();
         for record in self.grants().await?.into_iter().filter(|record| record.key.name == name) {
-            // An unreadable grant lets nothing register.
+            // An unreadable grant needs no change, because it already lets no workload register.
             let Ok(mut resource) = record.content else { continue };
             if let Spec::HostGrant(grant) = &mut resource.spec {
                 grant.drained = !uncordon;

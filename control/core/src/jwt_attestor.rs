@@ -128,11 +128,12 @@ fn verify(token: &str, jwt: &JwtAttestation, snapshot: &Snapshot) -> Result<(), 
     let jwks: JwkSet = jwks.and_then(|jwks| serde_json::from_str(jwks).ok()).ok_or_else(|| {
         Status::unavailable("the servers have not fetched the keys of the token's issuer yet: their log says why")
     })?;
-    // OIDC Core 1.0 requires this in section 10.1. It also bounds the work for one token.
+    // OIDC Core 1.0, section 10.1, requires a `kid` if the issuer has several keys. That also bounds the work for one
+    // token.
     if header.kid.is_none() && jwks.keys.len() > 1 {
         return Err(refused("its header lacks kid, although its issuer has several keys"));
     }
-    // With a symmetric key, each reader of the JWKS could sign.
+    // Symmetric keys are ignored, because each reader of the JWKS could sign with them.
     let public = jwks.keys.iter().filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
     let mut named = public.filter(|key| header.kid.is_none() || key.common.key_id == header.kid).peekable();
     if named.peek().is_none() {
@@ -144,7 +145,8 @@ fn verify(token: &str, jwt: &JwtAttestation, snapshot: &Snapshot) -> Result<(), 
     let mut validation = Validation::new(header.alg);
     validation.validate_aud = false;
     validation.validate_nbf = true;
-    // The leeway is only for `nbf`: the second setting takes it back for `exp`.
+    // The clock skew is allowed only for `nbf`. The leeway also applies to `exp`, so the second setting cancels it
+    // there.
     validation.leeway = CLOCK_SKEW;
     validation.reject_tokens_expiring_in_less_than = CLOCK_SKEW;
     decode::<serde::de::IgnoredAny>(token, &key, &validation).map(drop).map_err(|error| {

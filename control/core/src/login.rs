@@ -18,12 +18,12 @@ use types::UserRole;
 pub enum Namespaces {
     /// All, and what belongs to no namespace.
     All,
-    /// These, by name.
+    /// Only the namespaces with these names.
     Only(BTreeSet<String>),
 }
 
 impl Namespaces {
-    /// The empty name stands for the whole mesh.
+    /// Whether the user sees a namespace. The empty name stands for the whole mesh.
     pub fn contains(&self, namespace: &str) -> bool {
         match self {
             Self::All => true,
@@ -48,13 +48,13 @@ impl Namespaces {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Login {
-    /// Its name in the history, such as an email address.
+    /// The person's name in the history, such as an email address.
     pub name: String,
-    /// The groups that its access follows from.
+    /// The groups from which the person's access follows.
     pub groups: BTreeSet<String>,
-    /// What it sees.
+    /// The namespaces that the person sees.
     pub namespaces: Namespaces,
-    /// What has authenticated it, and what it may change.
+    /// What has authenticated the person, and what the person may change.
     pub source: LoginSource,
 }
 

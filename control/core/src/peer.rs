@@ -24,7 +24,8 @@ pub struct Caller {
 }
 
 impl From<SpiffeId> for Caller {
-    /// For a caller in this process. The identity of a login gets no namespace this way.
+    /// Makes a caller for code in this process. It has no login record, so the identity of a login gets no namespace
+    /// this way.
     fn from(id: SpiffeId) -> Self {
         Self { id, login: None }
     }
@@ -96,7 +97,8 @@ impl Caller {
         }
     }
 
-    /// The port has added the `Caller` of a login to the request. The certificate says all about any other caller.
+    /// The caller of a request. For a login, the listener has added the `Caller` to the request. Any other caller is
+    /// made from its certificate alone.
     pub fn of_request(extensions: &tonic::Extensions) -> Result<Self, Status> {
         extensions.get().cloned().map_or_else(|| identity(extensions.get()).map(Self::from), Ok)
     }

@@ -51,7 +51,7 @@ impl AckState {
 /// The resources of one type that a stream has sent to its proxy. They contain secrets.
 #[derive(Clone, Debug)]
 pub struct SentResources {
-    /// Their type.
+    /// The xDS type of the resources.
     pub resource_type: ResourceType,
     /// The resources that the proxy has, or will have when the responses in flight arrive.
     pub resources: Vec<Arc<EncodedResource>>,
@@ -124,11 +124,11 @@ struct RegistryState {
     affected: AffectedProxies,
     /// The revision of the newest configuration.
     revision: Option<Revision>,
-    /// The proxies that may lack its endpoints.
+    /// The proxies that may lack the endpoints of the newest configuration.
     lagging: BTreeSet<u64>,
     /// The proxies whose streams have closed. They stay in `affected`.
     departed: HashMap<u64, ProxyStatus>,
-    /// Their keys, each with the time of its departure, in order.
+    /// The keys of the departed proxies, each with the time of its departure, in order.
     departures: VecDeque<(Instant, u64)>,
     /// The configurations of the gateways that have left last, the newest first.
     kept: VecDeque<(Instant, Arc<ProxyConfig>)>,
@@ -138,7 +138,7 @@ impl RegistryState {
     /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that
     /// is done.
     fn invalidate(&mut self, key: u64, revision: Revision, fan_out: usize) -> Option<Arc<Notify>> {
-        // One revision can be compiled twice.
+        // The same revision can be compiled twice, so `revision` may already be the newest.
         let newest = self.revision.unwrap_or(revision);
         let changed = revision.next().min(newest)..=newest;
         if let Some(departed) = self.departed.get_mut(&key) {
@@ -172,7 +172,7 @@ impl RegistryState {
 struct StreamState {
     status: ProxyStatus,
     wake: Arc<Notify>,
-    /// Set by [`ProxyHandle::inspections`].
+    /// The channel by which the stream is asked what it has sent. [`ProxyHandle::inspections`] sets it.
     inspect: Option<mpsc::Sender<Inspection>>,
     /// The last revision for which the proxy's configuration holds. `None` if that is the newest.
     valid_until: Option<Revision>,
@@ -183,7 +183,7 @@ struct StreamState {
 /// The changes that have affected a proxy since its last configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PendingChanges {
-    /// Their number.
+    /// The number of changes.
     pub(crate) count: usize,
     /// The largest number of proxies that one of them has affected.
     pub(crate) fan_out: usize,
@@ -242,7 +242,7 @@ impl Registry {
         let fan_out = affected.iter().filter(|key| connected.proxies.contains_key(key)).count();
         let previous = connected.revision.replace(compiled.revision()).unwrap_or(Revision::FIRST);
         let woken: Vec<_> = affected.iter().filter_map(|key| connected.invalidate(*key, previous, fan_out)).collect();
-        // Each of them needs the lock.
+        // The lock is released first, because each woken stream needs it.
         drop(connected);
         for wake in woken {
             wake.notify_one();
@@ -279,7 +279,7 @@ impl Registry {
         self.0.lock().verified.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// One of them, by its identity and the ID of its node.
+    /// A verified proxy, by its identity and the ID of its xDS node.
     pub(crate) fn find(&self, spiffe_id: &SpiffeId, node: &str) -> Option<Arc<Proxy>> {
         self.0.lock().verified.get(spiffe_id)?.values().rfind(|proxy| proxy.id == node).cloned()
     }
@@ -393,7 +393,8 @@ impl ProxyHandle {
         self.with(|status| {
             status.trust_bundle_version = trust_bundle_version;
             for (resource_type, ack_state) in ack_state {
-                // The session does not know the revisions that it has slept through.
+                // The higher revisions stay, because the session does not know the revisions that did not wake its
+                // stream.
                 let known = status.types.entry(resource_type).or_default();
                 *known = AckState {
                     sent: known.sent.max(ack_state.sent),

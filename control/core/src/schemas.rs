@@ -12,7 +12,8 @@ use client::{Client, ClientError, Get, Op};
 use compiler::CompiledMesh;
 use resources::{Diagnostic, ParsedResource, SCHEMA, SchemaSkew};
 
-/// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.
+/// The key prefix of the members' schemas, which the ID of a member follows. It begins like the configuration's prefix,
+/// so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
 
 /// The ID of the member in the key of a schema.

@@ -198,7 +198,8 @@ fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
     let Some(mut record) = cipher.read(kv) else {
         return warn!(key = %String::from_utf8_lossy(&kv.key), "ignoring a key in the configuration that is not the key of a resource");
     };
-    // An earlier release may have accepted it. A proxy would reject its whole listener or virtual host.
+    // An earlier release may have stored a resource that proxies cannot load. It counts as unreadable, because a proxy
+    // would reject its whole listener or virtual host.
     if let Some(error) = record.content.as_ref().ok().and_then(compiler::load_error) {
         record.refuse(&error);
     }

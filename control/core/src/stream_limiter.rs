@@ -48,7 +48,7 @@ pub(crate) struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum CertificateId {
     Serial([u8; 16]),
-    /// For certificates of another CA.
+    /// A certificate of another CA is identified by the caller's address.
     Address(Option<IpAddr>),
 }
 
@@ -101,7 +101,8 @@ impl StreamLimiter {
         let spiffe_id = peer::caller(request)?.id;
         let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
         let host = self.1.as_ref().zip(serial).and_then(|(ca_log, serial)| ca_log.host_of(&serial));
-        // Another trust domain chooses its own serial numbers.
+        // The host counts only for a caller of the same trust domain, because another trust domain could reuse one of
+        // our serial numbers.
         Ok(host.filter(|host| host.trust_domain() == spiffe_id.trust_domain()).unwrap_or(spiffe_id))
     }
 

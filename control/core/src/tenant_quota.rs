@@ -53,7 +53,7 @@ pub(crate) struct TenantQuota {
     namespace_bytes_max: usize,
     configuration_bytes_max: usize,
     sizes: Arc<Mutex<StoredSizes>>,
-    /// By namespace, and by whether the kind is essential.
+    /// The syncer's write rates, by namespace and by whether the kind is essential.
     rates: Arc<Mutex<RateLimiter<(String, bool)>>>,
 }
 
@@ -149,7 +149,8 @@ impl TenantQuota {
     }
 }
 
-/// The tenants of a namespace may also be able to label the Namespace itself.
+/// The namespace whose quota a resource counts in. A Namespace counts in its own, because its tenants may be able to
+/// label it.
 fn namespace_of(key: &Key) -> &str {
     if key.kind == Kind::Namespace.name() { &key.name } else { &key.namespace }
 }

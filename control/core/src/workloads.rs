@@ -267,7 +267,8 @@ impl workloads_server::Workloads for Workloads {
             self.0.config.check_labels(certificate, &labels).await?;
         }
         Ok(Response::new(watch_stream::watch(&self.0, open, move |compiled, proxy| {
-            // If its labels are no longer bound, the proxy calls again, and is denied above.
+            // If the workload's labels are no longer allowed, the stream fails with a retryable status. The proxy then
+            // calls again, and the check above denies it.
             if let Some(certificate) = &certificate {
                 check_claims(certificate, &compiled.snapshot, &labels, false)
                     .map_err(|status| Status::failed_precondition(status.message()))?;

@@ -25,7 +25,7 @@ const NAME_BYTES_MAX: usize = 253;
 /// The retained hosts of one stream.
 #[derive(Default)]
 pub(super) struct RetainedHosts {
-    /// Each with its deadline.
+    /// The hosts that draining connections may still use, each with the time at which it expires.
     draining: BTreeMap<String, Instant>,
     /// While the proxy rejects listeners or routes, the hosts that it had at that time.
     rejected: Option<BTreeSet<String>>,

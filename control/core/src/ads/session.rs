@@ -123,8 +123,8 @@ struct Subscription {
     has_unsubscribed: bool,
     /// Names to send even if the client has their current content.
     resend: BTreeSet<Name>,
-    /// The oldest revision that was incomplete when the client subscribed to those names. A client subscribes to what a
-    /// response refers to before it ACKs that response.
+    /// The oldest revision that was not fully acknowledged when the client subscribed to the names in `resend`. A
+    /// client subscribes to what a response refers to before it ACKs that response.
     resend_needed_by: Option<Revision>,
     /// Names that the client knows not to exist.
     reported_missing: BTreeSet<Name>,
@@ -142,12 +142,12 @@ struct Subscription {
     /// The names that the same response removed.
     nacked_removals: Vec<String>,
     ack_state: AckState,
-    /// `None` if all resources have to be compared.
+    /// The resources that were compared last. `None` if all resources have to be compared.
     compared: Option<DiffBase>,
 }
 
-/// The client has, or will have, what it should have of `resources`. Only the resources with the names `dirty` may
-/// differ.
+/// The base for computing the next response. The client has, or will have, its subscribed part of `resources`, except
+/// for the names in `dirty`.
 #[derive(Debug)]
 struct DiffBase {
     resources: Resources,
@@ -301,7 +301,7 @@ impl Session {
         {
             return Some(response);
         }
-        // If some of these could not be sent yet, neither can the resources that refer to them.
+        // While clusters, endpoints or secrets are still unsent, the listeners and routes that refer to them must wait.
         let has_unsent = |resource_type| {
             let subscription = &self.subscriptions[&resource_type];
             subscription.is_full() && !subscription.changed(self.config.resources(resource_type)).is_empty()
@@ -365,8 +365,8 @@ impl Session {
             self.subscription(ResourceType::VirtualHost).resend_hosts_of(&changed);
         }
         let subscription = self.subscription(resource_type);
-        // Such a response removes everything that it leaves out. So it contains old resources until they may be
-        // removed.
+        // A state-of-the-world response with listeners or clusters removes everything that it leaves out. So it keeps
+        // the old resources until they may be removed.
         let resources = if protocol == Protocol::StateOfTheWorld && resource_type.is_wildcard() {
             subscription.client_resources.values().flatten().cloned().collect()
         } else {
@@ -412,7 +412,8 @@ impl Session {
                 let resources = subscription.client_resources.values().flatten().cloned().collect();
                 Some(self.response(resource_type, resources, &[]))
             }
-            // This protocol cannot remove such resources. The client does not use them, since nothing refers to them.
+            // State-of-the-world xDS cannot remove resources of the other types. The client does not use them, since
+            // nothing refers to them.
             Protocol::StateOfTheWorld => None,
         }
     }
@@ -515,9 +516,11 @@ impl Subscription {
     fn new(resource_type: ResourceType, client: Client) -> Self {
         let judges_all = resource_type == ResourceType::VirtualHost && client.has(Feature::PartialUpdates);
         let unacked_revisions_max = match resource_type {
-            // Envoy delays their ACKs while one warms, and listeners with new policies must not wait for that.
+            // Envoy delays the ACKs of clusters while one of them warms. More revisions may be in flight for clusters,
+            // so that listeners with new policies do not wait for that.
             ResourceType::Cluster => UNACKED_MAX,
-            // What the next response has to contain depends on whether the last was accepted.
+            // Only one revision of virtual hosts may be in flight, because the next response depends on whether the
+            // last was accepted.
             ResourceType::VirtualHost if !judges_all => 1,
             _ => UNACKED_REVISIONS_MAX,
         };
@@ -586,8 +589,8 @@ impl Subscription {
             return;
         }
         self.ack_state.acknowledged = Some(revision);
-        // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other
-        // resources is not.
+        // A NACK does not say which resource is bad, so a change of any rejected resource may be the fix. An ACK of
+        // other resources does not resolve the NACK.
         let is_unchanged = |nacked: &Arc<EncodedResource>| {
             self.client_resources
                 .get(&nacked.name)
@@ -653,8 +656,8 @@ impl Subscription {
                 self.names.insert(name);
             }
         }
-        // This response shows a resuming client that its routes are current, so it may drop the clusters of earlier
-        // ones.
+        // The first request for routes always gets a response. That shows a reconnecting client that its routes are
+        // current, so it may drop the clusters of earlier routes.
         self.needs_response |= first && resource_type == ResourceType::Route;
         if implicit_wildcard {
             self.wildcard = true;

@@ -118,16 +118,17 @@ struct Connection<F: XdsVariant> {
     compiled: watch::Receiver<Option<Arc<CompiledMesh>>>,
     trust_bundle: watch::Receiver<TrustBundleSecret>,
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Set by the first request, which has the node.
+    /// The proxy and its xDS session. `None` until the first request, which has the xDS node.
     state: Option<(Proxy, Session)>,
-    /// Set by the first request, if the node is a gRPC library.
+    /// The state for proxyless gRPC. The first request sets it if the client is a gRPC library.
     proxyless: Option<ProxylessStream>,
-    /// Set by the first request, if there is a CA log.
+    /// The CA log's record of the proxy's certificate. `None` before the first request, and without a CA log.
     certificate: Option<IssuedCertificate>,
-    /// Set while the session waits for new clusters. Further ones do not extend it.
+    /// Until when listeners and routes wait for new clusters to warm. Further new clusters do not extend this deadline.
     warming_deadline: Option<Instant>,
     retention: RetainedHosts,
-    /// Unlimited, unless the node says that it can join the parts of a response.
+    /// The size of the parts into which a large response is split. It is unlimited unless the proxy says that it can
+    /// join them.
     part_bytes: usize,
     /// The remaining parts of the last response. No other message may come between them.
     unsent: Messages<F::Response>,
@@ -438,7 +439,8 @@ fn sync_with_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMes
 /// Checks the labels and the role of a node.
 fn check_node(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &Proxy) -> Result<(), Status> {
     let Some(certificate) = certificate else { return Ok(()) };
-    // The pod would get the configuration of another kind of workload, which has no listener for its ports.
+    // A restored CA log may lack the record that ties this certificate to its pod. The proxy would then be configured
+    // as a workload outside Kubernetes, without a listener for the pod's ports.
     if !certificate.is_recorded && names_pod(proxy, compiled) {
         return Err(Status::failed_precondition(
             "the restored CA log lacks this pod's certificate: it needs a new one",

@@ -74,7 +74,8 @@ impl XdsVariant for Delta {
     fn encode(response: Response, part_bytes: usize) -> Messages<DeltaDiscoveryResponse> {
         let Response { resource_type, nonce, revision, resources, removed, precedes_virtual_hosts } = response;
         let suffix = if precedes_virtual_hosts { VIRTUAL_HOSTS_FOLLOW } else { "" };
-        // One resource can exceed a part, such as the route table of a sidecar.
+        // Resources are split into pieces, because one of them, such as a sidecar's route table, can exceed a part of
+        // the response.
         let mut pieces = resources.into_iter().flat_map(move |resource| pieces(resource, part_bytes)).peekable();
         let mut removed = removed.into_iter().peekable();
         let mut nonce = Some(nonce);

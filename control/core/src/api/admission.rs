@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use types::{SpiffeId, UserRole};
 
-/// Calls of all editors and viewers that run at a time.
+/// The most calls of all editors and viewers together that run at a time.
 const RUNNING_MAX: usize = 2;
 
 /// The queues of editors and viewers. Administrators do not wait behind them. Clones share them.

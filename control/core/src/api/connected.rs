@@ -65,12 +65,12 @@ impl ConnectedProxies {
         self.registry.verified()
     }
 
-    /// One of them, by its identity and the ID of its node.
+    /// A verified proxy, by its identity and the ID of its xDS node.
     pub fn find(&self, spiffe_id: &SpiffeId, node: &str) -> Option<Arc<Proxy>> {
         self.registry.find(spiffe_id, node)
     }
 
-    /// The configuration that they are sent, at each revision. `None` until this member has read it.
+    /// The configuration that the proxies are sent, at each revision. `None` until this member has read it.
     pub fn configuration(&self) -> watch::Receiver<Option<Arc<CompiledMesh>>> {
         self.compiled.clone()
     }

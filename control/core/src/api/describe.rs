@@ -104,7 +104,8 @@ fn editable(record: &Record) -> Value {
     let mut document = record.document();
     let metadata = &mut document["metadata"];
     match metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-        // The syncer has added these two. The revisions of this store mean nothing to the API server.
+        // A resource from Kubernetes loses the two annotations that the syncer has added. It gets no `resourceVersion`,
+        // because the revisions of this store mean nothing to the API server.
         Some(annotations) if annotations.contains_key(UID_ANNOTATION) => {
             annotations.retain(|name, _| ![UID_ANNOTATION, CREATED_ANNOTATION].contains(&name.as_str()));
         }

@@ -19,7 +19,7 @@ const UNREADABLE_MAX: usize = 100;
 /// The resources that a request names and its caller may read. `Get` and `Watch` share it, so that both show the same.
 pub(super) struct Selection {
     pub(super) ranges: Vec<KeyRange>,
-    /// Empty for all names.
+    /// The name of the selected resource. Empty for all names.
     name: String,
     visible: Namespaces,
 }
@@ -62,7 +62,7 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest, visible: Namespaces)
     let respond = move || {
         let records = selection.records(&values, &cipher);
         let unreadable = compiled.snapshot.unreadable().filter(|_| selection.visible == Namespaces::All);
-        // Conditions are about the current configuration.
+        // A read at an earlier revision gets no conditions, because those describe the current configuration.
         let conditions = (request.revision == 0).then(|| Conditions::new(&compiled));
         GetResponse {
             revision: revision.map_or(0, Revision::get),
@@ -101,7 +101,8 @@ async fn read_from_history(
     let is_wanted = |key: &Key| ranges.iter().any(|range| range.contains(key.path().as_bytes()));
     let undone = api.history.undo(&index, [revision, index.revision], &api.cipher, is_wanted).await?;
     let (_, mut values) = read(api, ranges, Some(index.revision)).await?;
-    // Without a history entry, other kinds have changed only in their status.
+    // Apart from discovery data such as endpoints, a resource without a later history entry has changed only in its
+    // status.
     let has_same_content = |kv: &KeyValue| {
         kv.create_revision <= revision
             && Key::parse(&kv.key).is_some_and(|key| !is_discovery_data(&key) && !undone.contains_key(&key))

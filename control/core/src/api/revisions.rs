@@ -59,7 +59,7 @@ impl MeshApi {
         if request.revision == 0 {
             return get(self, request, visible).await;
         }
-        // It may have to read the whole history.
+        // A read at an earlier revision may have to read the whole history, so it waits in the queue for long reads.
         let api = self.clone();
         self.history_admission.run(user, async move { get(&api, request, visible).await }).await
     }
@@ -212,7 +212,7 @@ struct RollbackPlan {
 }
 
 impl RollbackPlan {
-    /// `conflict`: the revision of a change that the caller has not seen.
+    /// Plans the rollback of one resource. `conflict` is the revision of a change that the caller has not seen.
     fn add(
         &mut self,
         key: Key,
@@ -273,7 +273,8 @@ impl RollbackPlan {
     }
 }
 
-/// Restoring a rollout or its versions would start it again, and a deletion would give traffic to a rolled back canary.
+/// Whether a rollback would create or delete a `Rollout`, or change its versions. Restoring those would start the
+/// rollout again, and a deletion would give traffic to a canary that was rolled back.
 fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
     let versions = |record: Option<&Record>| match &record?.content.as_ref().ok()?.spec {
         Spec::Rollout(rollout) => Some((rollout.stable.clone(), rollout.canary.clone(), record?.version.created)),
@@ -324,7 +325,7 @@ struct ResourceFilter {
     kind: Option<KindFilter>,
     namespace: String,
     name: String,
-    /// Those that the user sees.
+    /// The namespaces that the user sees.
     visible: Namespaces,
 }
 

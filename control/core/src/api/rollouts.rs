@@ -15,7 +15,8 @@ use types::Revision;
 use super::{MeshApi, attribution, namespace};
 use crate::{config_store::Change, peer::Caller, status::status};
 
-/// The controller may write the state at the same time, which must not make an abort fail.
+/// The attempts to write a rollout's state. Its controller may write at the same time, which must not make an abort
+/// fail.
 const ATTEMPTS: usize = 3;
 
 impl MeshApi {

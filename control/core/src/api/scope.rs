@@ -112,7 +112,8 @@ impl MeshApi {
         let mut grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
         let without_hostnames = EditorGrant::default();
         if let Some(namespaces) = author.edited_in_kubernetes() {
-            // Any other write would bypass what RBAC and admission policies say about its kind.
+            // A user of Kubernetes may only control rollouts here. Any other write would bypass Kubernetes' RBAC and
+            // admission policies.
             let is_rollout_action = |change: &Change| change.id().is_some_and(|id| id.kind == Kind::RolloutState);
             if !dry_run && !changes.iter().all(is_rollout_action) {
                 return Err(Status::permission_denied("a user of Kubernetes changes resources with kubectl"));

@@ -132,8 +132,8 @@ impl Change {
     pub(super) fn is_stored(&self, current: &Record, author: &Author) -> bool {
         let Some(parsed) = &self.put else { return false };
         let has_content = current.content.as_ref().is_ok_and(|stored| *stored == parsed.resource);
-        // An administrator who applies the output of `mesh get all` must not make registered workloads permanent.
-        // Nor their names, which a document without a `resourceVersion` does take over.
+        // Applying the output of `mesh get all` must not turn registered workloads or their `InstanceName`s into an
+        // administrator's permanent resources. A document without a `resourceVersion` does take over an `InstanceName`.
         let is_listed_name = parsed.resource.id.kind == Kind::InstanceName && self.origin.expected_version().is_some();
         let is_copy = author.owner() == Owner::User && (current.version.lease.is_some() || is_listed_name);
         let is_own = author.owner() == current.owner() && self.lease == current.version.lease;
@@ -219,9 +219,11 @@ impl Change {
     /// Checks that the resource has not been changed since the author read it.
     pub(super) fn check_revision(&self, current: Option<&Record>) -> Result<(), Box<Diagnostic>> {
         let actual = current.map_or(0, |record| record.version.modified.get()).to_string();
-        // A document may be applied to another mesh, which lacks the resource.
+        // A document's `resourceVersion` is ignored if the resource does not exist, so that it can be applied to
+        // another mesh.
         let of_document = || self.origin.expected_version().filter(|_| current.is_some());
-        // The `resourceVersion` of a Kubernetes object is that of the API server.
+        // A plan for Kubernetes ignores the document's `resourceVersion`, which is that of the API server and not of
+        // this store.
         let of_document = || of_document().filter(|_| !self.is_planned_for_kubernetes);
         let Some(expected) = self.expected.map(|revision| revision.to_string()).or_else(of_document) else {
             return Ok(());

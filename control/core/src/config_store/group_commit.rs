@@ -70,7 +70,7 @@ struct Commit {
 
 impl Commit {
     fn finish(self, result: Result<Outcome, ClientError>) {
-        // The caller may have cancelled.
+        // The send fails only if the caller has cancelled its commit.
         drop(self.caller.send(result));
     }
 }
@@ -78,7 +78,7 @@ impl Commit {
 struct ValidatedCommit {
     commit: Commit,
     plan: Plan,
-    /// `None` if it stores nothing.
+    /// The condition of the commit's transactions. `None` if the commit stores nothing.
     guard: Option<Guard<'static>>,
 }
 
@@ -244,7 +244,7 @@ impl ConfigStore {
         self.queue.requeue(retries);
     }
 
-    /// `None` after a conflict.
+    /// Stores a validated commit. `None` if it has conflicted with another change.
     async fn store_commit(&self, validated: &ValidatedCommit) -> Result<Option<Outcome>, ClientError> {
         let ValidatedCommit { commit, plan, guard } = validated;
         let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(1 + OPS_PER_ENTRY));

@@ -35,7 +35,7 @@ pub(super) struct Planner {
     pub(super) attribution: Attribution,
     pub(super) older_members: OlderMembers,
     pub(super) cipher: Cipher,
-    /// Set if the author is a tenant.
+    /// The quota on stored bytes, if the author is a tenant.
     pub(super) quota: Option<TenantQuota>,
     pub(super) is_store_full: bool,
 }
@@ -43,7 +43,7 @@ pub(super) struct Planner {
 /// What one attempt of a commit does.
 #[derive(Default)]
 pub(super) struct Plan {
-    /// In the order in which several transactions would store them.
+    /// The writes, in the order in which several transactions would store them.
     pub(super) writes: Vec<Write>,
     /// The configuration after a valid all-or-nothing commit.
     pub(super) result: Option<Mesh>,
@@ -98,7 +98,7 @@ impl Planner {
         plan
     }
 
-    /// Each change by itself, in their order. `before` may lag behind the store.
+    /// Plans a per-object commit, which validates each change by itself, in order. `before` may lag behind the store.
     pub(super) fn per_object(&self, current: &[Option<Record>], before: &Snapshot) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
@@ -223,16 +223,17 @@ impl Planner {
             restored_from_editor: false,
             claims: current.map_or_default(|record| record.status.claims.clone()),
         };
-        // A resource with an invalid name has no key.
+        // A resource with an invalid name has no key in the store, so its errors cannot be stored.
         let has_key =
             errors.iter().all(|diagnostic| !["metadata.name", "metadata.namespace"].contains(&&*diagnostic.field));
-        // What only this member cannot decode is the last valid version for the others.
+        // A stored version that only this member cannot decode is kept, because it is the last valid version for the
+        // other members.
         let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
         if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {
             let write = self.write(change, valid.or(Some(invalid)), &status, current)?;
-            // The last valid version expires as it would have.
+            // The last valid version keeps its lease, so it expires as it would have.
             let lease = current.filter(|_| valid.is_some()).map_or(change.lease, |record| record.version.lease);
-            // Only its status changes.
+            // If a valid version stays, only its status changes, which needs no history entry.
             let is_recorded = write.is_recorded && valid.is_none();
             plan.writes.push(Write { lease, is_recorded, ..write });
         }
@@ -303,7 +304,8 @@ impl Plan {
             if write.bytes() > TXN_BYTES_MAX
                 && let Some(replaced) = &mut write.replaced
             {
-                // Otherwise a very large resource could never be changed again.
+                // The history omits a replaced value that would make the transaction too large. Otherwise a very large
+                // resource could never be changed again.
                 replaced.value.clear();
             }
         }

@@ -29,7 +29,7 @@ pub(super) async fn last_change(client: &Client) -> Result<Option<Revision>, Cli
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) key: Key,
-    /// `None` deletes it.
+    /// The new value. `None` deletes the resource.
     pub(super) value: Option<Vec<u8>>,
     pub(super) lease: Option<LeaseId>,
     /// The `mod_revision` of the value that it replaces. Per-object commits do not write [`LAST_CHANGE_KEY`].
@@ -69,7 +69,7 @@ impl GrantWrite {
 impl Write {
     /// The bytes that it adds to a transaction.
     pub(super) fn bytes(&self) -> usize {
-        // The key is compared and written. The history names it twice more.
+        // A transaction has each key twice: to compare it and to write it. A history entry names it twice more.
         let keys = if self.is_recorded { 4 } else { 2 };
         let replaced = self.replaced.as_ref().map_or(0, |kv| kv.value.len());
         let grant = self.grant.as_ref().map_or(0, GrantWrite::bytes);
@@ -103,7 +103,7 @@ pub(super) fn batches(mut writes: &[Write], ops_max: usize) -> Vec<&[Write]> {
 /// What must hold for a transaction, besides the revisions of the values that it replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Guard<'a> {
-    /// The last all-or-nothing commit is the `predecessor`. Then this one is, by its `id`.
+    /// The last stored all-or-nothing commit must be `predecessor`. The transaction then records `id` as the last one.
     AllOrNothing {
         predecessor: Predecessor,
         id: CommitId,
@@ -166,7 +166,8 @@ pub(super) async fn store(
     Ok(Some(revisions))
 }
 
-/// `previous`: the revision of the commit's last transaction, if this is not its first.
+/// The transaction for one batch of a commit. `previous` is the revision of the commit's last transaction, if this is
+/// not its first.
 fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>, is_last: bool) -> Txn {
     let txn = writes.iter().fold(Txn::new(), |txn, Write { key, value, lease, replaces, .. }| {
         let put = |value| Op::Put(Put { lease: *lease, ..Put::new(key.path(), value) });

@@ -26,7 +26,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug)]
 pub struct Attribution {
     pub(crate) author: Author,
-    /// `None`: the change is not recorded.
+    /// What the change came through, such as `api` or `rollback`. `None` if the change is not recorded.
     source: Option<String>,
     message: String,
     /// The person behind a user's SPIFFE ID.
@@ -133,7 +133,7 @@ pub(crate) fn is_discovery_data(key: &Key) -> bool {
 pub(crate) struct RecordedChange<'a> {
     pub(crate) key: &'a Key,
     pub(crate) is_deletion: bool,
-    /// `None` for a new resource.
+    /// The value that the change has replaced. `None` for a new resource.
     pub(crate) replaced: Option<&'a KeyValue>,
 }
 
@@ -158,7 +158,8 @@ impl RecordedChange<'_> {
     }
 }
 
-/// The name of an entry in its keys. It has all that retention needs, so that reads no value.
+/// The ID of a history entry, which is a part of its keys. It has the time and the sizes, so that retention reads no
+/// values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[display("{time}-{is_event}-{entry_bytes}-{versions_bytes}-{nonce}")]
 pub(super) struct EntryId {

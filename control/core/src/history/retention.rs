@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{Limits, tenant_quota::TenantQuota};
 
-/// Each query lists the keys of all entries, so each counts as at least this many bytes.
+/// The least that a history entry counts against the size limit. This bounds the number of entries, whose keys each
+/// query lists.
 const ENTRY_BYTES_MIN: usize = 512;
 const INTERVAL: Duration = Duration::from_mins(1);
 /// How often a member checks how much has been written.
@@ -28,7 +29,8 @@ impl History {
     /// Runs until dropped. `quota` counts the replaced versions of resources, which the history keeps.
     pub(crate) async fn enforce_retention(self, limits: Limits, quota: TenantQuota) {
         loop {
-            // A fast writer could fill the store within one interval, so its writes end the wait.
+            // A fast writer could fill the store within one interval, so a large amount of writes starts the next
+            // cleanup early.
             let much_is_written = async {
                 let before = quota.replaced_bytes();
                 while quota.replaced_bytes().wrapping_sub(before) <= limits.change_history_bytes_max / 4 {

@@ -48,7 +48,8 @@ impl Hosts {
         let mut known = None::<Arc<CompiledMesh>>;
         // The hosts with a changed grant.
         let mut unchecked = BTreeSet::<String>::new();
-        // The passes that also search the CA log. At the start, any grant may have changed.
+        // The number of remaining passes that also search the CA log. The first passes do, because any grant may have
+        // changed before the start.
         let mut searches = 2_u8;
         let mut passes = 2_u8;
         loop {
@@ -104,7 +105,8 @@ impl Hosts {
         let entries = snapshot.all::<WorkloadEntry>().filter(|(stored, _)| must_evict(&stored.resource));
         let ids: Vec<_> = entries.map(|(stored, _)| stored.id().clone()).collect();
         for id in ids {
-            // The workload may have registered again, with another certificate.
+            // The entry is read again from the store, because the workload may have registered again with another
+            // certificate.
             let record = self.config_store.get(&id, None).await.map_err(|error| status(&error))?;
             let record = record.filter(|record| record.content.as_ref().is_ok_and(must_evict));
             let Some(lease) = record.and_then(|record| record.version.lease) else { continue };
@@ -119,7 +121,8 @@ impl Hosts {
 
     /// Revokes what no grant covers. `changed`: hosts that may have only an unused join token.
     async fn revoke_ungranted(&self, changed: &BTreeSet<String>) -> Result<(), Status> {
-        // In this order, the grant of each certificate is found if it still exists.
+        // The certificates are read before the grants, so that the grant of each certificate is found if it still
+        // exists.
         let certificates = self.ca_log.of_hosts().await?;
         let grants = self.grants().await?;
         let server = SpiffeId::server(self.trust_domain.clone());

@@ -32,8 +32,8 @@ pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(
 pub(super) fn is_verified(address: &str, peer: Option<SocketAddr>) -> bool {
     let (Ok(ip), Some(peer)) = (address.parse::<IpAddr>(), peer) else { return false };
     let peer = peer.ip().to_canonical();
-    // The kernel reaches a primary address of this host from that address. A bind would also succeed with
-    // `ip_nonlocal_bind`.
+    // A loopback peer may register an address of this host, which the kernel reaches from that same address. A test by
+    // `bind` would also accept foreign addresses under `ip_nonlocal_bind`.
     peer == ip.to_canonical()
         || (peer.is_loopback() && (ip.is_loopback() || net::source_address((ip, 1).into()).is_ok_and(|own| own == ip)))
 }

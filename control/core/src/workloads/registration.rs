@@ -47,7 +47,7 @@ struct RegisteredWorkload {
 pub(super) struct Registration {
     shared: Arc<WorkloadsState>,
     stream: OpenStream,
-    /// `None` without a CA log.
+    /// The CA log's record of the proxy's certificate. `None` without a CA log.
     certificate: Option<IssuedCertificate>,
     info: Option<PeerInfo>,
     requests: Streaming<RegisterRequest>,
@@ -112,16 +112,18 @@ impl Registration {
     /// Registers the workload, or changes its entry. `None` if it has to be deregistered instead.
     async fn update(&mut self, workload: Workload) -> Result<Option<Duration>, Status> {
         let is_terminating = workload.is_terminating;
-        // The successor of a terminating workload may have the name already.
+        // A terminating workload stops updating its `InstanceName`s, because its successor may have the name already.
         self.has_name = workload.has_stable_name && !is_terminating;
         match self.register(workload).await {
-            // Its callers must stop sending requests, also if its service account has used up its write quota.
+            // A terminating workload whose update fails is deregistered instead. Its callers must stop sending
+            // requests, even if its service account has used up its write quota.
             Err(_) if is_terminating && self.registered.is_some() => Ok(None),
             registered => registered.map(Some),
         }
     }
 
-    /// Runs with each message, since a Service may be applied after its workloads have registered.
+    /// Stores the workload's `InstanceName`s. This runs with each message, since a Service may be applied after its
+    /// workloads have registered.
     async fn keep_name(&self) {
         if let Some(registered) = self.registered.as_ref().filter(|_| self.has_name)
             && let Err(error) = instance_names::create_or_update(&self.shared, &self.stream, &registered.resource).await
@@ -256,7 +258,8 @@ impl Registration {
             return Ok(());
         }
         own_service::check_quota(&service, &compiled.snapshot)?;
-        // A Service that exists by now stays, which the commit reports as an error.
+        // If the Service has been created meanwhile, the commit leaves it as it is and reports an error, which is
+        // ignored.
         if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
             let has_it =
                 |compiled: &Option<Arc<CompiledMesh>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
@@ -387,7 +390,7 @@ impl Registration {
         }
     }
 
-    /// `None` if the workload has no entry.
+    /// Renews the lease of the workload's entry, and returns its TTL. `None` if the workload has no entry.
     async fn renew_entry(&self, registered: &RegisteredWorkload) -> Result<Option<Duration>, ClientError> {
         let id = &registered.resource.id;
         let is_compiled =

@@ -29,7 +29,8 @@ impl tower::Service<http::Request<Body>> for Workloads {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // A workload that is only a little too large gets an error that names the limit.
+        // The gRPC limit is higher than the limit for a workload, so that a workload that is only a little too large
+        // gets an error that names its limit.
         let bytes_max = self.0.config.limits.workload_bytes_max.saturating_mul(4);
         let workloads = self.clone();
         if request.uri().path().ends_with("/Standby") {

@@ -42,7 +42,7 @@ struct Update {
     proxy: Arc<Proxy>,
     /// What this stream has sent.
     sent: Option<StandbyConfig>,
-    /// What the sidecar has, from this stream or an earlier one.
+    /// The digest of the standby configuration that the sidecar has, from this stream or an earlier one.
     digest: u64,
     /// There is no response if the sidecar is up to date.
     result: oneshot::Sender<(StandbyConfig, Option<StandbyResponse>)>,

@@ -194,7 +194,7 @@ impl Client {
         self.session = Session::new(self.protocol, CONFIGS[self.config].clone());
         for (resource_type, subscription) in &mut self.subscriptions {
             if !subscription.wildcard && subscription.names.is_empty() {
-                // An empty list of names could mean all resources.
+                // An empty subscription is not sent again, because an empty list of names could mean all resources.
                 *subscription = ClientSubscription::default();
                 continue;
             }
