@@ -65,7 +65,7 @@ pub(crate) async fn require_loopback_or_session(
     request: Request,
     next: Next,
 ) -> HandlerResult {
-    // A request on the port of the published dashboard has no peer.
+    // A request on the port of the published dashboard has no `PeerInfo`, so the metrics are not open there.
     let is_open = state.access.open_alert_metrics
         && request.extensions().get::<PeerInfo>().is_some()
         && [ALERT_METRICS, SLO_METRICS].contains(&request.uri().path());
@@ -117,7 +117,8 @@ impl DashboardState {
     }
 }
 
-/// A gateway on this host forwards the requests of clients that may be anywhere.
+/// Whether the client is on this host. A request with `x-forwarded-for` does not count, because a gateway on this host
+/// forwards for clients that may be anywhere.
 fn is_from_loopback(request: &Request) -> bool {
     !request.headers().contains_key("x-forwarded-for")
         && request.extensions().get::<PeerInfo>().is_some_and(|peer| peer.addr.ip().to_canonical().is_loopback())
@@ -164,7 +165,7 @@ pub(crate) async fn sign_in(
     Ok(([(header::SET_COOKIE, cookie), (CSRF_TOKEN, csrf_token)], described).into_response())
 }
 
-/// Responds only with a session.
+/// Describes the user's session. A request without a session does not reach this handler.
 pub(crate) async fn describe_session(
     State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,

@@ -202,13 +202,14 @@ impl Drawing {
         for ((from, to), edge) in merged_edges {
             let whole = diagnosis.edge(&from.clone().without_version(), &to.clone().without_version());
             let own = diagnosis.edge(from, to);
-            // The few requests of one version may not prove that they are slow.
+            // The few requests of one version may not prove that they are slow, so its edge also shows the slowness of
+            // the whole service's edge.
             let status = if whole.is_slow() && !matches!(self.drawn[to], NodeKey::Version(..)) {
                 own.or_worse(whole)
             } else {
                 own
             };
-            // A service counts what its versions receive.
+            // The traffic to a version also counts for the node of its service.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
             for node in

@@ -88,7 +88,7 @@ struct DashboardState {
     credentials: Credentials,
     access: Access,
     bodies: BodyCache,
-    /// Set when the control plane port opens.
+    /// The gRPC services that the pages call. They are set when the control plane port opens.
     api: OnceLock<api::ApiService>,
 }
 

@@ -59,12 +59,12 @@ fn target_groups(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
         Some(TargetGroup { targets: [url.authority()?.to_string()], labels: labels.into() })
     };
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
-    // Without a quorum, each member that responds has a problem.
+    // Choose a member without a problem if there is one. Without a quorum, each member that responds has a problem.
     let working = proxies.members.iter().filter(|member| !member.urls.is_empty()).min_by_key(|member| &member.problem);
     let objectives = working.and_then(|one| member(one, SLO_METRICS, "meshstore-objectives"));
     let mut conditions = working.and_then(|one| member(one, ALERT_METRICS, "meshstore-conditions"));
     if let Some(target) = &mut conditions {
-        // It would replace the label that names a member which is down.
+        // The target's label `member` would replace the label by which a metric names a member that is down.
         target.labels.remove("member");
     }
     let reachable =

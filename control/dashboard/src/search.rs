@@ -43,7 +43,7 @@ pub(crate) async fn search(
     state.bodies.respond(&api_query, find).await
 }
 
-/// `text`: in lower case. `resources`: those that match it.
+/// The search results for `text`, which is in lower case. `resources` are the resources that match it.
 fn results(view: &MeshView, text: &str, resources: Vec<Id>) -> SearchResults {
     let results = services(view, text).chain(workloads(view, text)).chain(resources.into_iter().map(resource));
     SearchResults { results: results.collect() }

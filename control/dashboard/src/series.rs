@@ -54,7 +54,7 @@ pub(crate) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
     let request = ObserveRequest { step_seconds: request.seconds.div_ceil(POINTS).max(1), ..request };
     let range = query_range(&request, now);
     let start = range.from.next_multiple_of(range.step);
-    // Proxies report once a second.
+    // The last second is left out, because proxies report only once a second.
     let end = range.until.min(now.saturating_sub(Duration::from_secs(1))).as_secs();
     let count = usize::try_from(end.saturating_sub(start) / range.step).unwrap_or_default();
     let step_seconds = u32::try_from(range.step).unwrap_or(u32::MAX);

@@ -19,7 +19,7 @@ pub(crate) fn splits(
     history: &TrafficResponse,
     by_route: &[Edge],
 ) -> Vec<Split> {
-    // Envoys report no routes. There the destinations distinguish them, if they differ.
+    // Envoys do not report traffic by route. Routes are then told apart by their destinations, if those differ.
     let is_labelled = configured.iter().any(|split| by_route.iter().any(|edge| edge.route == split.label));
     let split = |(index, split): (usize, &SplitDescription)| {
         let is_exact = is_labelled && !split.label.is_empty();
@@ -34,7 +34,8 @@ pub(crate) fn splits(
         let is_shared = own.iter().any(|one| others.iter().any(|other| is_same(one, other)));
         let is_known = !is_shared && (is_exact || own.iter().all(|one| one.host == host));
         let counts: Vec<_> = own.iter().map(|one| observed.requests(one)).collect();
-        // Without another route, requests that go elsewhere count, too.
+        // If this is the service's only route, the total also includes the requests to destinations that it does not
+        // name.
         let all = if others.is_empty() { observed.all() } else { counts.iter().sum() };
         let destination = |(one, count): (&DestinationDescription, &u64)| SplitDestination {
             name: name(one),
@@ -82,7 +83,7 @@ impl ObservedSplit {
     fn since(start: i64, edges: &[&Edge]) -> Self {
         let count = |edge: &&Edge| {
             let steps = edge.steps.iter().filter(|step| step.start > start);
-            // The share of a missing subset is lost, and the page says so.
+            // Requests for a missing subset count too, so that the page shows the share that is lost.
             let routed = |traffic: &Traffic| requests(traffic) + traffic.count(Outcome::NoRoute);
             let count = steps.filter_map(|step| step.traffic.as_ref()).map(routed).sum();
             (edge.destination.clone().unwrap_or_default(), count)

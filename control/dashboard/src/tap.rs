@@ -145,7 +145,7 @@ fn tapped(request: AccessLogEntry) -> TappedRequest {
     }
 }
 
-/// For example `reviews-v2`, or an external service.
+/// The display name of a caller or callee, for example `reviews-v2` or an external service.
 fn name(traffic_peer: Option<TrafficPeer>) -> String {
     let TrafficPeer { workload, app, service, service_account, .. } = traffic_peer.unwrap_or_default();
     let mut names = [workload, app, service, service_account].into_iter().filter(|name| !name.is_empty());

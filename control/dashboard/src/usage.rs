@@ -19,7 +19,7 @@ use crate::{
 pub(crate) struct UsageParameters {
     from: String,
     to: String,
-    /// Separated by commas.
+    /// The fields by which the usage is grouped, separated by commas.
     by: String,
     csv: bool,
 }
