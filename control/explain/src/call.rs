@@ -84,7 +84,7 @@ struct Target<'a> {
     name: String,
     port: Option<u16>,
     host: Option<ServiceHost<'a>>,
-    /// Only if one instance of that host is called.
+    /// The instance of the host that is called. `None` unless the call names one.
     instance: Option<CalledInstance<'a>>,
     request: Option<RequestHead>,
     /// Neither the user nor the port says whether it is HTTP.

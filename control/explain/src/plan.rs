@@ -81,7 +81,7 @@ pub fn effects_on(
             let called = ClusterName::parse(&call.cluster).and_then(ClusterName::host);
             if call.inbound { is_callee } else { called.unwrap_or_default() == host }
         });
-        // The change may be why a call was rejected.
+        // Rejected calls are replayed too, because the change may be why they were rejected.
         for call in calls {
             call.rejected = false;
         }
@@ -184,7 +184,7 @@ fn not_evaluated(reason: &str) -> CallEffect {
     (Effect::NotEvaluated, reason.to_owned(), String::new())
 }
 
-/// `None` if the change does not affect the call.
+/// How a change affects one observed call. `None` if it does not.
 fn compare(
     sides: &[Proxies<'_>; 2],
     proxy: &Proxy,

@@ -29,7 +29,7 @@ pub(crate) struct Proxies<'a> {
     pub(crate) connected: Vec<Proxy>,
     /// The IDs of those that are Envoys.
     envoys: HashSet<String>,
-    /// Their problems, and the endpoints that they consider unhealthy.
+    /// The states of the proxies: their problems, and the endpoints that they consider unhealthy.
     states: &'a [ObservedProxy],
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
     /// Many proxies share a table. Each entry keeps its resource, whose address is the key.
@@ -41,7 +41,7 @@ pub(crate) struct Proxies<'a> {
 pub(crate) struct ProxyXds {
     pub(crate) proxy: Proxy,
     pub(crate) config: ProxyConfig,
-    /// Each with its encoded form.
+    /// The decoded listeners, each with its encoded form.
     pub(crate) listeners: Result<Vec<(Arc<EncodedResource>, ListenerConfig)>, XdsError>,
 }
 
@@ -197,7 +197,7 @@ pub(crate) fn replica_key(proxy: &Proxy) -> impl Ord + use<> {
     (proxy.node_type, service_account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
 }
 
-/// `None` for a workload whose service account is not known.
+/// The SPIFFE ID of a proxy. `None` for a workload whose service account is not known.
 pub(crate) fn identity(proxy: &Proxy, trust_domain: &TrustDomain) -> Option<SpiffeId> {
     SpiffeId::parse(&format!("spiffe://{trust_domain}/ns/{}/sa/{}", proxy.namespace, proxy.service_account)).ok()
 }

@@ -25,11 +25,11 @@ type Labels = BTreeMap<String, String>;
 /// The calls of one caller to one port.
 #[derive(Default)]
 struct Operations {
-    /// By method.
+    /// The called paths, by method.
     paths: BTreeMap<String, BTreeSet<String>>,
-    /// Some are TCP, or have no recorded path.
+    /// Whether some calls are TCP, or have no recorded path.
     has_others: bool,
-    /// In seconds of Unix time; 0 if that is unknown.
+    /// The time of the last call, in seconds of Unix time. 0 if that is unknown.
     last_use: u64,
 }
 
@@ -83,7 +83,8 @@ pub fn suggest(compiled: &CompiledMesh, request: &SuggestRequest, reported: &[Pr
     }
     let mut counts = BTreeMap::<_, usize>::new();
     for ((namespace, name, selector), callee) in &callees {
-        // A workload that has left its Service is selected by its label `app`, which may be the Service's name.
+        // Two policies can have the same name, so the later gets a suffix: a workload that has left its Service is
+        // named by its label `app`, which may be the Service's name.
         let count = *counts.entry((namespace, name)).and_modify(|count| *count += 1).or_insert(1);
         let suffix = if count == 1 { String::new() } else { format!("-{count}") };
         lines.push("---".to_owned());

@@ -42,7 +42,7 @@ const HOPS_MAX: usize = 1000;
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
-    /// Set if it uses the mesh's mutual TLS.
+    /// The client's SPIFFE ID, if it uses the mesh's mutual TLS.
     pub(crate) identity: Option<SpiffeId>,
     pub(crate) uses_tls: bool,
     pub(crate) server_name: Option<String>,
@@ -136,7 +136,8 @@ impl<'a> Walk<'a> {
         self.explanation.steps.push(step);
     }
 
-    /// `at`: the cluster or workload, by which two walks are compared.
+    /// Adds a step at which the call fails. `at` is the cluster or workload, by which the results for two
+    /// configurations are compared.
     pub(crate) fn fail(&mut self, stage: Stage, at: &str, text: String, resource: String, fix: String) {
         self.explanation.failures.push((self.explanation.steps.len(), at.to_owned()));
         self.explanation.steps.push(ExplainStep {
@@ -187,7 +188,7 @@ impl<'a> Walk<'a> {
         let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
         // No DNS server outside the mesh resolves a single-label name.
         let is_short = !name.contains(['.', ':']) && name != "localhost" && self.recorded == RecordedAttributes::All;
-        // Nor does it resolve a Service that the sidecar does not import, unless it is the DNS server of Kubernetes.
+        // Outside Kubernetes, no DNS server resolves a Service that the sidecar does not import.
         let is_hidden = xds.proxy.pod.is_none() && host.is_some_and(|host| host.id().kind == Kind::Service);
         if !(is_blocked || is_unknown && (is_short || is_hidden)) {
             let text = match host {
@@ -581,7 +582,7 @@ fn forward_to<'r>(
     forward.weights().into_iter().map(one).collect()
 }
 
-/// `None` if a part is malformed.
+/// Builds the head of a request. `None` if a part is malformed.
 pub(crate) fn request(method: &str, authority: &str, target: &str) -> Option<RequestHead> {
     Some(Request::builder().method(method).uri(target).header(HOST, authority).body(()).ok()?.into_parts().0.into())
 }

@@ -50,7 +50,7 @@ struct Demand {
     last_seen: u64,
     /// The number of proxies that each have such a bucket.
     buckets: u64,
-    /// Set if the change takes more from the bucket, or makes it stricter.
+    /// The new charge, if the change takes more from the bucket or makes it stricter.
     tightened: Option<Charge>,
     /// The indexes of its calls.
     calls: Vec<usize>,
