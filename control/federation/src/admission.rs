@@ -94,7 +94,8 @@ pub(crate) fn admit<'a>(
     }
 }
 
-/// What the configuration has of a candidate. The one that needs more confirmation comes first.
+/// What the configuration already refers to: a candidate peer's name, or its trust domain. The variant that needs more
+/// confirmation comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Use {
     Name,
@@ -116,7 +117,7 @@ fn reference(resource: &Resource, Candidate { name, trust_domain, .. }: Candidat
     };
     match &resource.spec {
         Spec::ServiceExport(export) => Use::of(export.to.iter().any(|peer| peer == name), false),
-        // Workloads and other peers write these, and they give no access.
+        // Workloads and other peers write these kinds, which give no access, so a mention in them does not count.
         Spec::WorkloadEntry(_) | Spec::ServiceImport(_) => None,
         _ => {
             let text = resource.to_json().replace("\\n", " ").to_ascii_lowercase();

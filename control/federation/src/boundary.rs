@@ -50,16 +50,16 @@ pub enum BundleError {
     /// Its roots, CRLs and expirations together are too large.
     #[error("it exceeds the limit peer-trust-bundle-bytes-max")]
     TooLarge,
-    /// A peering recognizes by the digest that a bundle has arrived.
+    /// The bundle has no digest, by which a peering recognizes that it has arrived.
     #[error("it has no digest")]
     NoDigest,
     /// This part is not in the strict format that all proxies can load.
     #[error("its {0} are malformed")]
     Malformed(&'static str),
-    /// It cannot verify the identities of the peer's trust domain.
+    /// The bundle cannot verify the identities of the peer's trust domain.
     #[error(transparent)]
     Unusable(#[from] CredentialsError),
-    /// It is valid, but older than one that was accepted before.
+    /// The bundle is valid, but older than one that was accepted before.
     #[error(transparent)]
     Rollback(#[from] Rollback),
 }

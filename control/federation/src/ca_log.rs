@@ -23,13 +23,13 @@ const REPORT_TIME: Duration = Duration::from_hours(24);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct VerifiedTreeHead {
-    /// 0 before the first one.
+    /// The number of entries in the tree. It is 0 before the first tree head.
     pub(crate) size: u64,
     pub(crate) root: [u8; 32],
     /// The last time that a tree was inconsistent with the previous one.
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
-    /// When that was.
+    /// When a tree was last inconsistent.
     failed_at: Option<SystemTime>,
     /// Why the last checks have got no tree head. Empty if they have.
     pub(crate) missing_proof: String,

@@ -208,7 +208,8 @@ impl Config {
         let issuer = self.issuer.clone();
         let read = move || {
             let ca::TrustBundleSnapshot { roots, crls, .. } = issuer.trust_bundle().map_err(unavailable)?;
-            // Each member signs its own CRLs, so their bytes differ.
+            // The digest covers the revoked serial numbers and not the CRLs, because each member signs its own CRLs,
+            // whose bytes differ.
             let serials = Revocations::from_pem(crls.as_bytes()).map_err(unavailable)?.serials();
             let digest = digest(&[roots.as_bytes(), serials.as_flattened()].concat());
             let mut bundle = PeerTrustBundle { digest, roots, crls, ..PeerTrustBundle::default() };

@@ -137,7 +137,7 @@ async fn run_once(
     let peering = Peering { stored, ..peer.peering() };
     // Only a change of the `ClusterPeer` ends this state, and that starts another peering.
     let Some(mut state) = peering.resume() else { return pending().await };
-    // Release 0.4.0 has stored bundles that Envoy cannot load.
+    // The stored bundle is checked again, because release 0.4.0 has stored bundles that Envoy cannot load.
     let (digest, roots, crls) = (state.digest.clone(), state.roots.clone(), state.revocations.clone());
     let bundle = PeerTrustBundle { digest, roots, crls, ..PeerTrustBundle::default() };
     state.suspended |=
@@ -159,7 +159,8 @@ async fn run_once(
     task.store_state(state).await?;
     let cost_of_state = |stored: &PeerState, new: &PeerState| {
         let is_same_bundle = (&stored.digest, stored.suspended) == (&new.digest, new.suspended);
-        // A suspension never waits. Only a write that is charged can end it.
+        // The write that suspends a peer is free, so the rate limit never delays it. The write that ends a suspension
+        // is charged, so a peer cannot write without bound.
         let bytes = if new.suspended && !stored.suspended { 0 } else { serde_json::json!(new).to_string().len() };
         (if is_same_bundle { Write::Addresses } else { Write::Bundle }, bytes)
     };
@@ -231,7 +232,8 @@ impl PeeringTask<'_> {
     async fn store_state(&self, state: PeerState) -> Result<(), PeeringError> {
         let resource = |state| Resource::new(self.peer.state_id(), Spec::PeerState(state));
         let mut written = resource(state.clone());
-        // Revocations must also arrive during an upgrade, while members of release 0.4.0 do not know these fields.
+        // During an upgrade, the fields that members of release 0.4.0 do not know are left out, so that the peer's
+        // revocations can still be stored.
         if !self.config.config_store.is_known_to_all_members(&written).await {
             let (trust_domain, expirations, removed_roots) = Default::default();
             written = resource(PeerState { trust_domain, expirations, removed_roots, ..state });

@@ -192,7 +192,8 @@ fn valid(kv: &KeyValue, view: &FederationView) -> Option<(u64, StoredPeeringToke
         .filter(|(expires_at, token)| now() <= *expires_at && token.peer_created == peer_created(view, &token.name))
 }
 
-/// It changes when a peer with this name is added or deleted, by whatever command or tool.
+/// The revision that created the peer with this name, or 0. It changes when such a peer is added or deleted, by
+/// whatever command or tool.
 fn peer_created(view: &FederationView, name: &str) -> i64 {
     view.known_as(name).map_or(0, |stored| stored.created.get())
 }
@@ -240,7 +241,8 @@ pub(crate) async fn cluster_info(config: &Config, given: Option<Addresses>) -> R
     })
 }
 
-/// `has_token`: whether this cluster's token for the candidate's name is the candidate's own.
+/// Checks that a candidate may become a peer. `has_token` says whether this cluster's token for the candidate's name is
+/// the candidate's own.
 async fn admit(
     config: &Config,
     view: &FederationView,

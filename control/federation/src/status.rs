@@ -18,14 +18,15 @@ use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead, error::FailureReason};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeeringStatus {
-    /// These two distinguish the status from that of an earlier peer with the same name, and from that before a reset.
+    /// The trust domain and the number of resets distinguish this status from that of an earlier peer with the same
+    /// name, and from that before a reset.
     pub(crate) trust_domain: String,
     pub(crate) trust_resets: u32,
     pub(crate) connected: bool,
     /// Why the stream is down.
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
-    /// Only valid while the stream is down.
+    /// The step at which the stream has failed. It is valid only while the stream is down.
     pub(crate) reason: FailureReason,
     /// One of the two clusters does not accept the other. Only a working stream resets this, since an outage restores
     /// no trust.
@@ -35,7 +36,7 @@ pub(crate) struct PeeringStatus {
     pub(crate) last_update_at: Option<u64>,
     /// Since when the oldest throttled import has waited, in Unix seconds.
     pub(crate) throttled_since: Option<u64>,
-    /// The same for its trust bundle and its addresses.
+    /// Since when a write of the peer's trust bundle or addresses has been throttled, in Unix seconds.
     pub(crate) state_throttled_since: Option<u64>,
     /// Why the peer is suspended.
     pub(crate) rejected_bundle: Option<String>,

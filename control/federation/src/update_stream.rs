@@ -34,7 +34,7 @@ pub(crate) struct UpdateStream {
     trust_bundle_changes: watch::Receiver<()>,
     /// What the peer has.
     known: WatchUpdatesRequest,
-    /// `None` before the first update.
+    /// The topology that the peer was last sent. `None` before the first update.
     topology: Option<Topology>,
     /// What the peer was last told about its own updates. `None` before the first update.
     rejections: Option<Rejections>,

@@ -22,7 +22,7 @@ use tokio::{
 use super::{PeeringTask, change};
 use crate::boundary::address_filter;
 
-/// Together, these mark an unreachable gateway within 1.5 s.
+/// The probe's interval and timeout together mark an unreachable gateway within 1.5 s.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);

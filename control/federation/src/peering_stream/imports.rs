@@ -18,7 +18,7 @@ const REJECTED_MAX: usize = 1000;
 /// Maximum number of changes that are committed together.
 const BATCH_MAX: usize = 100;
 
-/// All maps are by `NAMESPACE/NAME`.
+/// The services that one peer exports to this cluster. All maps are by `NAMESPACE/NAME`.
 pub(super) struct Imports {
     limits: Limits,
     /// What the store will have once nothing waits.
@@ -33,7 +33,7 @@ pub(super) struct Imports {
     has_forgotten: bool,
 }
 
-/// See [`Import`].
+/// What services count against a peer's limits. [`Import`] describes the fields.
 #[derive(Clone, Copy, Default)]
 struct Size {
     items: usize,
@@ -42,7 +42,7 @@ struct Size {
 
 struct Write {
     change: Change,
-    /// 0 for a deletion.
+    /// The size of the write. It is 0 for a deletion.
     bytes: usize,
     /// Since when the store has been behind, in Unix seconds.
     since: u64,
@@ -50,7 +50,7 @@ struct Write {
 
 struct Rejected {
     reason: String,
-    /// `None` if more room would not help.
+    /// The size of a service that has exceeded a limit. `None` if the service was rejected for another reason.
     size: Option<Size>,
 }
 
@@ -156,7 +156,8 @@ impl Imports {
         self.waiting.values().map(|write| write.since).min()
     }
 
-    /// A peer that is beyond a lowered limit can still shrink.
+    /// The name of the limit that this version of a service would exceed. A peer that is beyond a lowered limit can
+    /// still shrink its services.
     fn exceeded_limit(&self, name: &str, size: Size) -> Option<&'static str> {
         let replaced = self.admitted.get(name);
         let Size { items, clusters } = self.usage.replace(replaced, size);

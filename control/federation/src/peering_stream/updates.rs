@@ -58,8 +58,8 @@ pub(super) async fn watch(task: &PeeringTask<'_>) -> Infallible {
                 refused_since = None;
             }
             if error.reason() == FailureReason::Unreachable {
-                // The heartbeats of any other peer cancel this report. So one peer's outage interrupts no other
-                // peering.
+                // Reports that this member may be cut off, so that another can take over. The heartbeats of any other
+                // peer cancel this report, so one peer's outage interrupts no other peering.
                 task.tenure.report(false);
                 refused_since = None;
             } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {
@@ -149,7 +149,7 @@ fn apply(task: &PeeringTask<'_>, update: PeerUpdate) {
         }
     });
     change(&task.ca_log_size, |size| *size = ca_log_size);
-    // The time is stored with the next change only.
+    // The time of the update causes no write by itself. It is stored with the next change of the status.
     task.status.send_if_modified(|status| {
         status.last_update_at = Some(now());
         false
