@@ -112,7 +112,8 @@ impl Parsed {
 
 /// Reports the setting of any Ingress controller on an Ingress whose class reads no annotations.
 fn unread_annotation(field: String, key: &str, text: &str, row: Option<&Row>) -> Option<Finding> {
-    // cert-manager's solvers allow all addresses in this way.
+    // cert-manager's solvers set a source range that allows all addresses. That restricts nothing, so it is not
+    // reported.
     if !is_setting(key) || key.ends_with("whitelist-source-range") && text == "0.0.0.0/0,::/0" {
         return None;
     }

@@ -124,7 +124,8 @@ impl AuthUrlTemplate {
         let (host, port) = authority.split_once(':').unwrap_or((&authority, if has_tls { "443" } else { "80" }));
         let host = host.trim_end_matches('.').to_owned();
         let port = port.parse::<NonZeroU16>().ok()?.get();
-        // The gateway's admin port, and a cloud's metadata service, trust the gateway's machine.
+        // Local addresses are refused, because the gateway's admin port and a cloud's metadata service trust the
+        // gateway's machine.
         let is_local_ip = |ip: Ipv4Addr| ip.is_loopback() || ip.is_link_local() || ip.is_unspecified();
         let is_local = host == "localhost" || host.parse().is_ok_and(is_local_ip);
         let is_valid = host.split('.').all(is_dns_label) && !is_local;

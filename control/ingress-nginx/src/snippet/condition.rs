@@ -12,7 +12,7 @@ use super::headers::header_of;
 
 /// The requests that a block gets.
 pub(super) enum Condition {
-    /// The same requests as in nginx.
+    /// The condition is translated exactly, and matches the same requests as in nginx.
     Exact(HeaderMatch),
     /// The condition cannot be translated. This match covers at least its requests, and `None` covers all requests.
     Wider(Option<HeaderMatch>),
@@ -134,7 +134,8 @@ fn subject(variable: &str) -> Option<String> {
         "http_host" | "best_http_host" => ":authority",
         "request_method" => ":method",
         "scheme" => ":scheme",
-        // The gateway has already appended its peer to this header.
+        // A condition on `X-Forwarded-For` cannot be translated, because the gateway has already appended its peer to
+        // that header.
         "http_x_forwarded_for" => return None,
         other => return header_of(other, "http_"),
     };

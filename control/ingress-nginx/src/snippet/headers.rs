@@ -97,7 +97,7 @@ impl Headers {
             set_header(&mut HeaderChanges::default(), header, value)
         };
         match (name, arguments) {
-            // An option such as `-s 404` is a condition.
+            // An option such as `-s 404` makes the directive conditional, which cannot be translated.
             _ if name.starts_with("more_") && arguments.iter().any(|one| one.starts_with('-')) => None,
             ("proxy_set_header" | "grpc_set_header", [header, value]) => set(header, value),
             // `min` reads all arguments, and gives `None` if any of them has failed.
@@ -111,7 +111,7 @@ impl Headers {
             ("more_clear_headers" | "more_clear_input_headers" | "proxy_hide_header", names) => {
                 names.iter().map(|header| set(header.trim_end_matches(':'), "")).min()?
             }
-            // The usual snippet for CORS adds `Content-Length: 0`.
+            // Headers that the proxy owns are skipped. The usual snippet for CORS adds one, `Content-Length: 0`.
             ("add_header", [header, ..]) if has_word(HOP_BY_HOP, header) => Some(()),
             ("add_header", [header, value] | [header, value, "always"]) if is_settable(header) => {
                 let name = header.to_ascii_lowercase();
@@ -209,8 +209,8 @@ pub fn set_header(headers: &mut HeaderChanges, name: &str, value: &str) -> Optio
     let name = name.to_ascii_lowercase();
     let format = format_of(value);
     headers.set.remove(&name);
-    // An operator without a value sets nothing, so the client's header would stay. But operators see the headers after
-    // the removals.
+    // A command operator without a value sets nothing, so the client's header is removed first. A value that reads the
+    // same header is exempt, because operators see the headers after the removals.
     let reads_itself = |format: &String| {
         format.contains(&format!("({name})")) || name == "x-forwarded-proto" && format.contains("(:scheme)")
     };

@@ -34,7 +34,8 @@ const GUARDS_NOTHING: &[&str] = &[
     // Telemetry.
     "access_log error_log log_* rewrite_log opentelemetry* opentracing*",
 ];
-/// Each case repeats the conditions of the blocks around it, so a short snippet can have very large cases.
+/// The most bytes of conditions in a snippet. Each case repeats the conditions of the blocks around it, so a short
+/// snippet can have very large cases.
 const CONDITIONS_BYTES_MAX: usize = 128 << 10;
 /// The bytes of a list of blocked clients that one regular expression gets. An expression may have 2,048 bytes.
 const ALTERNATIVES_BYTES: usize = 1_024;
@@ -89,7 +90,8 @@ pub(crate) fn blocked_clients(header: &str, entries: &str) -> Arc<Snippet> {
             (None, Some(pattern)) => format!("(?:{pattern})"),
             (None, None) => format!("(?i:^{}$)", regex::escape(&entry)),
         };
-        // A client chooses this header freely. So an entry guards too little to close all sites for it.
+        // An invalid entry only gets a warning. A client chooses this header freely, so the entry protects too little
+        // to justify closing all sites.
         if let Err(error) = types::Regex::parse(&pattern, types::RegexUse::FullMatch) {
             snippet.warnings.insert(format!("the entry {entry:.64} has no effect, because RE2 rejects it: {error}"));
             continue;
@@ -131,7 +133,7 @@ impl<'a> Reader<'a> {
         reader.block
     }
 
-    /// `None` for a directive outside the subset.
+    /// Translates one directive. `None` if it is outside the supported subset.
     fn translate(&mut self, name: &str, arguments: &[&str], inner: &[Directive]) -> Option<()> {
         let may_restrict = !matches!(self.context, Context::If | Context::Auth);
         match (name, arguments) {
@@ -150,7 +152,8 @@ impl<'a> Reader<'a> {
                 let outcome = reply.map_or_else(|| Outcome::Closed(untranslated(name)), Outcome::Reply);
                 self.block.steps.push(Case { conditions: vec![condition.into_match()?], ..Case::of(outcome) });
             }
-            // This block is outside the subset, but it cannot match the methods that it lists. GET includes HEAD.
+            // `limit_except` is not translated, so its requests are closed, except for the methods that it lists. GET
+            // includes HEAD.
             ("limit_except", methods) => {
                 let methods = methods.iter().chain(methods.contains(&"GET").then_some(&"HEAD"));
                 let other =
@@ -158,7 +161,8 @@ impl<'a> Reader<'a> {
                 let outcome = Outcome::Closed(untranslated(name));
                 self.block.steps.push(Case { conditions: methods.map(other).collect(), ..Case::of(outcome) });
             }
-            // Each `location` of ingress-nginx has such directives of its own, so it inherits none.
+            // These directives have no effect in a `server` block. Each `location` of ingress-nginx has its own, and so
+            // inherits none.
             ("proxy_set_header" | "grpc_set_header", _) if self.context == Context::Server => {}
             ("proxy_http_version", _) => {}
             _ if self.read_auth_header(name, arguments).is_some() => {}
@@ -203,7 +207,8 @@ impl<'a> Reader<'a> {
             (header, _) if name.ends_with("_set_header") => {
                 self.block.auth_request_headers.push((header.into(), format));
             }
-            // The client gets the cookies of the service in any case.
+            // This directive needs no translation, because the client gets the authorization service's cookies in any
+            // case.
             ("set-cookie", "%RESP(set-cookie)%") => {}
             (header, _) => self.block.auth_response_headers.push((header.into(), format)),
         }

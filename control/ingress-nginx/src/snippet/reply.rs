@@ -29,7 +29,7 @@ impl Reply {
         };
         match status {
             ..200 | 600.. => None,
-            // With this status, nginx closes the connection without a response.
+            // For status 444, nginx closes the connection without a response. The gateway responds with 403 instead.
             444 => Some(Self::status(403)),
             _ if text.is_empty() || [204, 304].contains(&status) => Some(Self::status(status)),
             301..=303 | 307 | 308 => Self::with_variables(status, text)
@@ -71,7 +71,8 @@ impl Reply {
             let (host, after_host) = rest.split_at(rest.find(['/', '$', '?']).unwrap_or(rest.len()));
             path = after_own_host.unwrap_or(after_host);
             if after_own_host.is_none() {
-                // After a dot or a hyphen, a group would be a part of the host.
+                // After a dot or a hyphen, a capture group would be a part of the redirect's host, which cannot be
+                // translated.
                 redirect.host = host.parse::<Authority>().ok().filter(|_| !host.ends_with(['.', '-']))?.to_string();
             }
         }

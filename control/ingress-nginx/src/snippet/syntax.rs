@@ -4,9 +4,9 @@ use std::{mem, sync::LazyLock};
 
 use regex::Regex;
 
-/// Each directive may become a route for each path of an Ingress.
+/// The most directives in a snippet. Each may become a route for each path of an Ingress.
 const DIRECTIVES_MAX: usize = 1_024;
-/// The readers of the tree are recursive.
+/// The deepest nesting of blocks. It is limited because the code that reads the tree is recursive.
 const DEPTH_MAX: usize = 16;
 
 /// A comment, a quoted word, a delimiter, or a plain word. A plain word may contain `${variable}`.
