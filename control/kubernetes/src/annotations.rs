@@ -37,7 +37,7 @@ pub(crate) struct Annotations {
     /// Flags of `proxy sidecar`.
     pub(crate) sidecar_flags: Vec<String>,
     pub(crate) resources: ProxyResources,
-    /// It overrides the drain time of the mesh.
+    /// The pod's drain time, which overrides that of the mesh.
     pub(crate) drain_time: Option<Duration>,
     /// The application sees 127.0.0.6 as the address of all its callers.
     pub(crate) hides_callers: bool,
@@ -116,7 +116,7 @@ impl Annotations {
     }
 
     fn redirect(&mut self, flag: &str, list: &[&str]) {
-        // An empty inclusion means none, which is not the default.
+        // An empty `include…` list is passed on, because it means that nothing is captured, unlike the flag's default.
         if !list.is_empty() || flag.starts_with("include") {
             self.redirect_flags.push(format!("--{flag}={}", list.join(",")));
         }

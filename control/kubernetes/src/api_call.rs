@@ -21,7 +21,7 @@ pub enum WriteError {
     /// The API server has refused it, or cannot be reached.
     #[error("{}", describe(.0))]
     Api(#[from] kube::Error),
-    /// It may still take effect.
+    /// The call has timed out. The write may still take effect.
     #[error("the API server does not respond")]
     Timeout,
 }
@@ -32,7 +32,7 @@ pub(crate) fn truncated(message: &str) -> &str {
     &message[..message.floor_char_boundary(NOTE_BYTES_MAX)]
 }
 
-/// For a response of the API server, only its message.
+/// The text of an error. For a response of the API server, that is only its message.
 pub(crate) fn describe(error: &kube::Error) -> String {
     if let kube::Error::Api(status) = error { status.message.clone() } else { types::error_chain(error) }
 }

@@ -38,7 +38,7 @@ pub struct ApiHealth {
     is_reachable: watch::Sender<bool>,
     /// Why watches are stale. Each [`Failures`] owns its entry, so an entry ends with the request that has failed.
     reasons: Mutex<Vec<Weak<str>>>,
-    /// Has a token while this member syncs.
+    /// Holds a token while this member has the lock and syncs from Kubernetes.
     tenures: TaskTracker,
     /// Whether this member has lost the API server while another member syncs.
     is_isolated: AtomicBool,

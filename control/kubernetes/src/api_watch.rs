@@ -37,7 +37,8 @@ const PAGE_SIZE: u32 = 100;
 /// The API server closes a watch of a member after this long. `kube` starts a watch again that is silent for five
 /// seconds more, so a dead connection delays the sync by less than 30 seconds.
 const MEMBER_WATCH_SECONDS: u32 = 20;
-/// The same for a node agent. It is longer, because a cluster may have thousands of them.
+/// The API server closes a watch of a node agent after this long. It is longer than for a member, because a cluster may
+/// have thousands of agents.
 const AGENT_WATCH_SECONDS: u32 = 60;
 
 /// The watcher of `kube`, with a backoff and a timeout for lists. Its objects have no `managedFields`.

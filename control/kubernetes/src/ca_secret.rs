@@ -47,7 +47,7 @@ pub struct VolumeRecord {
     pub survivor: String,
     /// The pods that have reported that their volume has no member.
     pub empty: BTreeSet<String>,
-    /// `None` if there is no Secret.
+    /// The Secret's `resourceVersion`. `None` if there is no Secret.
     version: Option<String>,
 }
 
@@ -71,7 +71,7 @@ impl CaSecret {
         Self { api, namespace }
     }
 
-    /// The default if there is no Secret.
+    /// Reads what is known of the servers' volumes. Returns the default record if there is no Secret.
     pub async fn record(&self) -> Result<VolumeRecord, CaSecretError> {
         let Some(secret) = call(self.api::<Secret>().get_metadata_opt(CA_SECRET)).await? else {
             return Ok(VolumeRecord::default());
@@ -120,7 +120,7 @@ impl CaSecret {
     /// unless they have reported an empty volume.
     pub async fn possible_members(&self, record: &VolumeRecord) -> Result<Vec<String>, CaSecretError> {
         let replicas = call(self.api::<StatefulSet>().get(SERVER)).await?.spec.and_then(|spec| spec.replicas);
-        // Scaling to zero only stops the servers for a while.
+        // With zero replicas, all pods count as wanted, because scaling to zero only stops the servers for a while.
         let wanted =
             replicas.and_then(|count| u64::try_from(count).ok()).filter(|count| *count > 0).unwrap_or(SERVERS_MAX);
         let mut names: Vec<_> = (0..wanted).map(server_name).collect();

@@ -167,7 +167,8 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
     .0
 }
 
-/// It is trusted, so that sidecars believe the client addresses that its gateways forward.
+/// The default namespace for the gateways of Ingress classes. It is trusted, so that sidecars believe the client
+/// addresses that its gateways forward.
 fn ingress_namespace() -> Namespace {
     let labels = Some([(TRUSTED_LABEL.to_owned(), "true".to_owned())].into());
     Namespace {
@@ -191,7 +192,7 @@ struct OwnedObjects<'a, K: Resource<DynamicType = ()> + 'static> {
     applied: HashMap<ObjectRef<K>, (K, Version)>,
 }
 
-/// Changes with each change of an object that a manifest could undo.
+/// The version of an object, which changes with each change that applying its manifest could undo.
 #[derive(PartialEq)]
 struct Version(Option<String>, Option<i64>);
 
@@ -252,13 +253,15 @@ where
             return Err(DeployError::NameTaken(format!("{} {}", K::kind(&()), key.name)));
         }
         let version = Version::of(&apply(&api, &manifest).await?);
-        // The name has that of the class, which can change.
+        // An object's name includes the name of the Gateway's class. If the class has changed, the object with the old
+        // name is deleted.
         self.delete_others(manifest.meta(), Some(&key.name)).await?;
         self.applied.insert(key, (manifest, version));
         Ok(())
     }
 
-    /// `sibling`: the metadata of another object of the same Gateway.
+    /// Applies the manifest, or deletes the Gateway's object of this kind if there is none. `sibling` is the metadata
+    /// of another object of the same Gateway.
     async fn apply_or_delete(&mut self, manifest: Option<K>, sibling: &ObjectMeta) -> Result<(), DeployError> {
         match manifest {
             Some(manifest) => self.apply(manifest).await,

@@ -67,7 +67,8 @@ pub struct Plan {
     pub precheck: Precheck,
     /// All objects, in the order in which they are applied. The webhook configurations are the last.
     pub manifests: Vec<Value>,
-    /// Another tool keeps its values elsewhere, and our defaults would replace them.
+    /// Whether another tool, such as Helm, has installed the mesh. That tool keeps its values elsewhere, and our
+    /// defaults would replace them.
     is_of_other_tool: bool,
 }
 
@@ -96,7 +97,8 @@ impl Plan {
         }
         let values = chosen.complete()?;
         own["metadata"]["annotations"] = json!({VALUES_ANNOTATION: chosen.0.to_string()});
-        // Any other namespace may have other pods, too.
+        // Only the mesh's default namespace gets a Pod Security level, because any other namespace may have other pods
+        // too.
         if namespace == SYSTEM_NAMESPACE {
             let standard = if settings.proxies.node_agent.enabled { "privileged" } else { "restricted" };
             own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": standard});
@@ -133,7 +135,8 @@ impl Plan {
         readiness::wait(deadline, report, || readiness::of_servers(cluster, &self.namespace)).await?;
         apply_all(cluster, webhooks, report).await?;
         readiness::wait(deadline, report, || readiness::of_webhooks(cluster, webhooks)).await?;
-        // Only now, because the pods of node agents that are turned off need a server while they leave the mesh.
+        // Components that are turned off are deleted only after the servers are ready, because the pods of a removed
+        // node agent need a server while they leave the mesh.
         let mut turned_off = all_objects(cluster, &self.namespace).await?;
         turned_off.retain(|object| !self.manifests.iter().any(|kept| object_ref(kept) == object_ref(object)));
         delete_all(cluster, &turned_off, report).await?;
@@ -180,7 +183,7 @@ async fn all_objects(cluster: &Cluster, namespace: &str) -> Result<Vec<Value>, I
         (binding["metadata"]["name"] == NAMESPACED_BINDING).then(|| binding["metadata"]["namespace"].clone())
     };
     let mut bound = cluster.list(&ApiResource::erase::<RoleBinding>(&()), namespace_of_ours).await?.unwrap_or_default();
-    // With an empty list, the chart would lack the ClusterRole of these bindings.
+    // The list of namespaces must not be empty, or the chart would omit the ClusterRole of these bindings.
     bound.push(json!(namespace));
     let all = json!({
         "crds": {"istio": false, "meshstore": false, "multicluster": false},
@@ -196,7 +199,7 @@ async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)
     for manifest in manifests {
         let before = cluster.get(manifest).await?;
         let after = cluster.apply(manifest, false).await?;
-        // The resource version also changes with the status.
+        // Compare the `generation` if there is one, because the `resourceVersion` also changes with the status.
         let counter = if before["metadata"]["generation"].is_null() { "resourceVersion" } else { "generation" };
         let outcome = if before.is_null() {
             "created"
@@ -269,7 +272,8 @@ async fn delete_state(cluster: &Cluster, namespace: &str, report: &dyn Fn(&str))
     if namespace == SYSTEM_NAMESPACE {
         state.push(own);
     } else if installed_values(&cluster.get(&own).await?).is_some() {
-        // The namespace may have other things. This removes only our annotation.
+        // A namespace that the user has chosen may have other objects, so it stays. Applying it again removes only our
+        // annotation.
         cluster.apply(&own, false).await?;
     }
     delete_all(cluster, &state, report).await?;
@@ -278,7 +282,7 @@ async fn delete_state(cluster: &Cluster, namespace: &str, report: &dyn Fn(&str))
     };
     let trust_bundles = cluster.list(&ApiResource::erase::<Namespace>(&()), trust_bundle).await?;
     delete_all(cluster, &trust_bundles.unwrap_or_default(), &|_| ()).await?;
-    // A new installation would fail while one of them is terminating.
+    // Wait for the deletions, because a new installation would fail while one of these objects is terminating.
     wait_until_deleted(cluster, &state, report).await
 }
 

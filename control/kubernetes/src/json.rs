@@ -8,12 +8,12 @@ pub(crate) fn pick(object: &Value, fields: &[&str]) -> Value {
     set.map(|field| (*field, object[*field].clone())).collect()
 }
 
-/// Empty unless it is a string.
+/// The string in a value. Empty if the value is no string.
 pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Empty unless it is an array.
+/// The items of an array. Empty if the value is no array.
 pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

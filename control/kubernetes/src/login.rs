@@ -18,7 +18,7 @@ pub(crate) use self::{client::LoginClient, server::LoginServer};
 
 /// The `signerName` of the requests. No controller of Kubernetes signs for it.
 const SIGNER: &str = "meshstore.io/login";
-/// It is followed by the name of a request.
+/// The path at which a user gets a certificate. The name of the `CertificateSigningRequest` follows.
 const CERTIFICATE_PATH: &str = "/login/certificate/";
 const TUNNEL_PATH: &str = "/login/tunnel";
 /// The header of a tunnel's request with the serial number of the user's certificate.

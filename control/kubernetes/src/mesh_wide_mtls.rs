@@ -25,14 +25,14 @@ use crate::{
     names::SERVER,
 };
 
-/// The annotation of the servers' Service with the value.
+/// The annotation of the servers' Service that has the chart's value `mtls`.
 const ANNOTATION: &str = "meshstore.io/mtls";
 const POLICY_NAME: &str = "meshstore-default";
 /// The label of the policy with the UID of the Service whose value has created it.
 const INSTALLATION_LABEL: &str = "meshstore.io/installation";
 const CONTROLLER: &str = "chart";
 
-/// What the value calls for.
+/// What the chart's value `mtls` requires of the mesh-wide policy.
 #[derive(Debug, PartialEq)]
 enum Step {
     Require(Box<Resource>),
@@ -75,8 +75,8 @@ async fn reconcile(context: &Context, fence: &Comparison, service: &Service) -> 
         Step::Loosen => return commit(Change::delete(&own), controller).await,
         Step::Keep => return Ok(()),
     }
-    // The policy of the bootstrap would outlast a later change of the value. It stays if an administrator has edited
-    // it.
+    // The default policy from the mesh's bootstrap is deleted, because it would outlast a later change of the chart's
+    // value. It stays if an administrator has edited it.
     let is_unedited = |record: &Record| record.content.as_ref().is_ok_and(|content| *content == of_bootstrap);
     let Some(record) = store.get(&of_bootstrap.id, None).await?.filter(is_unedited) else { return Ok(()) };
     let owner = Author::Administrator(SpiffeId::admin(context.credentials.trust_domain()).to_string());

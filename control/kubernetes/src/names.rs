@@ -24,9 +24,9 @@ pub(crate) const TRUST_BUNDLE_CONFIG_MAP: &str = "meshstore-trust-bundle";
 pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 /// The label of a namespace or a pod that turns injection on or off: `enabled` or `disabled`.
 pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
-/// Istio's label and annotation of a pod for the same: `true` or `false`.
+/// Istio's label and annotation of a pod that turns injection on or off: `true` or `false`.
 pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
-/// Istio's label of a namespace for the same: `enabled` or `disabled`.
+/// Istio's label of a namespace that turns injection on or off: `enabled` or `disabled`.
 pub(crate) const ISTIO_INJECTION_LABEL: &str = "istio-injection";
 /// The label of a namespace or a pod that chooses one of Istio's control planes, and turns its injection on.
 pub(crate) const ISTIO_REVISION_LABEL: &str = "istio.io/rev";

@@ -16,7 +16,8 @@ pub(crate) struct NamespaceScope(BTreeSet<String>);
 pub(crate) struct OutOfScope(String);
 
 impl NamespaceScope {
-    /// The chart's `rbac.yaml` must agree with this.
+    /// The namespaces of the value `rbac.namespaces`, and that of the servers. The chart's `rbac.yaml` must agree with
+    /// this.
     pub(crate) fn of(settings: &Settings) -> Self {
         let mut namespaces = settings.proxies.rbac.namespaces.clone();
         if !namespaces.is_empty() {

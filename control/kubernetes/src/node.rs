@@ -60,7 +60,8 @@ impl NodeApi {
             NodePod::new(&json!(*pod), &json!(namespace.as_ref().map(|known| &known.metadata)), &self.settings)
         };
         let publish = async {
-            // The agent stops the proxy of any pod that is not listed.
+            // Nothing is sent before both lists are complete, because the agent stops the proxy of any pod that is not
+            // listed.
             let _synced = tokio::join!(pods.wait_until_ready(), namespaces.wait_until_ready());
             loop {
                 updates.send_replace(pods.state().into_iter().filter_map(convert).collect());

@@ -14,8 +14,8 @@ const DIR: &str = "/var/run/meshstore";
 /// The kubelet rotates the token at 80% of this TTL.
 const TOKEN_SECONDS: u32 = 3_600;
 const TEMPORARY_VOLUME: &str = "meshstore-tmp";
-/// This is above the default of `request-buffer-disk-bytes-max`, because the kubelet evicts a pod that exceeds the
-/// size.
+/// The size of a gateway's volume for buffered requests. It is above the default of `request-buffer-disk-bytes-max`,
+/// because the kubelet evicts a pod that exceeds it.
 const TEMPORARY_VOLUME_SIZE: &str = "10Gi";
 
 /// Whether the sidecar in the `spec` of a pod runs only the agent for proxyless gRPC.

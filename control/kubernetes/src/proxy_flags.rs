@@ -16,7 +16,8 @@ pub(crate) const PROBE_KINDS: [&str; 3] = ["readiness", "liveness", "startup"];
 /// The flags that a pod's labels and Istio's annotations give.
 pub(crate) fn of_metadata(pod: &Value, annotations: &Annotations) -> Vec<String> {
     let mut flags = annotations.sidecar_flags.clone();
-    // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
+    // The labels `app` and `version` name the workload in its telemetry. For everything else, the control plane takes
+    // labels from the API server.
     let names = entries(&pod["metadata"]["labels"])
         .filter(|(key, value)| ["app", "version"].contains(key) && !value.is_empty());
     flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
@@ -42,14 +43,14 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// `None` if the container has no such probe of this kind.
+    /// The container's probe of this kind. `None` if it has none that calls the application.
     pub(crate) fn of(container: &Value, kind: &str) -> Option<Self> {
         let probe = &container[format!("{kind}Probe")];
         let handler = ["httpGet", "tcpSocket", "grpc"].into_iter().find(|handler| probe[*handler].is_object())?;
         let mut action = probe[handler].clone();
-        // The kubelet cannot run a probe of an unknown port either.
+        // A probe with an unknown port is skipped, since the kubelet cannot run it either.
         let port = port_number(container, &action["port"])?.try_into().ok()?;
-        // With a host, the kubelet does not call this pod.
+        // A probe with a `host` does not call this pod, and one for the status port calls the proxy already.
         if port == STATUS_PORT || !text(&action["host"]).is_empty() {
             return None;
         }

@@ -83,7 +83,8 @@ impl ProxyResources {
                 *own = min.or(max).unwrap_or_else(|| own.clone());
             }
         }
-        // A lower limit would throttle or kill the proxy, so the request rises.
+        // To meet `maxLimitRequestRatio`, the request is raised. Lowering the limit instead would throttle or kill the
+        // proxy.
         for (name, request) in &mut fitted.requests {
             let Some(limit) = fitted.limits.get(name) else { continue };
             for ratio in bounds.iter().filter_map(|bound| quantity(bound.max_limit_request_ratio.as_ref(), name)) {

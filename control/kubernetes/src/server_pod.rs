@@ -65,7 +65,7 @@ pub struct ServerPod {
 
 #[derive(Clone)]
 enum Access {
-    /// To the pod with this name and UID.
+    /// An administrator has direct access to the server's pod with this name and UID.
     Administrator {
         name: String,
         uid: String,
@@ -178,7 +178,7 @@ impl ServerPod {
         serial: [u8; 16],
         accepts: fn(SocketAddr, SocketAddr) -> bool,
     ) -> Result<SocketAddr, ServerPodError> {
-        // Later, a client would see a denial only as a closed connection.
+        // The port-forward is tried once now, because a client would later see a denial only as a closed connection.
         if let Access::Administrator { name, .. } = &self.access {
             let tried = call(self.pods.portforward(name, &[CONTROL_PLANE_PORT])).await;
             tried.map_err(|error| self.failed(&format!("port-forward to the pod {name}"), &error))?.abort();
@@ -246,7 +246,7 @@ fn choose(pods: Vec<Pod>) -> Option<Pod> {
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
-        // The exit status shows whether the output is complete.
+        // A read error is ignored, because the command's exit status shows whether the output is complete.
         let _ = stream.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()

@@ -80,7 +80,7 @@ pub(crate) fn review(object: &Value, domain: &ClusterDomain) -> ValidationResult
     let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&details::id(*kind, object)));
     let Some(kind) = kind else { return ValidationResult::default() };
     let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
-    // In Kubernetes a Gateway's infrastructure has an effect.
+    // The warning that a Gateway's `spec.infrastructure` has no effect does not hold in Kubernetes.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
     let warnings = warnings
         .iter()
@@ -88,7 +88,8 @@ pub(crate) fn review(object: &Value, domain: &ClusterDomain) -> ValidationResult
         .map(describe)
         .chain(resource.as_ref().and_then(|one| cross_namespace_route(one, domain)));
     let errors = errors.iter().map(describe);
-    // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
+    // Errors in a Gateway API object are only warnings. The object may belong to another controller, and its CRD
+    // validates it. An object of this mesh gets a condition.
     if kind.group() == gateway_api::GROUP {
         let errors = errors.map(|error| format!("meshstore will not accept this: {error}"));
         return ValidationResult { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
@@ -205,7 +206,8 @@ async fn commit(
             state.lock().apply(update);
         }
         let ids = state.lock().take_dirty();
-        // A diagnostic does not name the API group, and two kinds are called Gateway.
+        // Each commit has only one kind, because a diagnostic does not name the API group, and two kinds are called
+        // Gateway.
         let of_kinds = ids.chunk_by(|left, right| left.kind == right.kind);
         let batches: Vec<_> = of_kinds.flat_map(|ids| ids.chunks(COMMIT_CHANGES_MAX)).collect();
         for batch in batches {

@@ -56,7 +56,7 @@ impl TokenReviewer {
         }
         let malformed = || Status::invalid_argument("name the pod as NAMESPACE/NAME/UID");
         let [namespace, name, uid] = pod.splitn(3, '/').collect::<Vec<_>>()[..] else { return Err(malformed()) };
-        // Both become a part of a URL.
+        // The namespace and the name are validated, because both become a part of a URL of the API server.
         if Namespace::parse(namespace).is_err()
             || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         {

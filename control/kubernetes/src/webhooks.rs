@@ -57,8 +57,8 @@ use crate::{
 const REVIEW_BYTES_MAX: usize = 7 << 20;
 /// The memory of a decoded review of a mesh resource. That is enough for several thousand routes.
 const RESOURCE_DECODED_BYTES_MAX: usize = 64 << 20;
-/// The same for a pod or its template, of which injection makes several copies. A usual one takes less than a hundredth
-/// of it.
+/// The memory of a decoded review of a pod or a pod template, of which injection makes several copies. A usual review
+/// takes less than a hundredth of this.
 const POD_DECODED_BYTES_MAX: usize = 8 << 20;
 /// A review that takes more memory than this is large.
 const LARGE_REVIEW_BYTES: usize = 1 << 20;
@@ -155,8 +155,8 @@ impl Service<Request<Incoming>> for Webhooks {
                 Err(_) => Err(StatusCode::PAYLOAD_TOO_LARGE),
             })
         };
-        // A review takes no permit. The API server calls for all tenants, so the slow reviews of one would hold up the
-        // pods of all.
+        // A review does not count against its caller's limit of concurrent calls. The API server calls for all tenants,
+        // so the slow reviews of one would hold up the pods of all.
         self.caller.clone().serve(request, CallKind::LongLived, review).map(Ok).boxed()
     }
 }
@@ -197,7 +197,8 @@ impl Webhooks {
             bounds: container_bounds(&self.limit_ranges, namespace),
             is_beside_istio: snapshot.is_some_and(|snapshot| snapshot.mesh_config.is_beside_istio()),
         };
-        // The request and the cache know of a new label before the configuration does.
+        // The namespace's labels come from the request or the cache, which have a new label before the mesh's
+        // configuration does.
         let is_of_istio = |snapshot| {
             let object = &request["object"];
             let labels = injector.settings.proxies.labels();

@@ -98,7 +98,7 @@ pub(super) struct Manifests {
     pub(super) service_account: ServiceAccount,
     pub(super) deployment: Deployment,
     pub(super) service: Service,
-    /// These two exist only if the parameters have a patch for them.
+    /// The autoscaler and the disruption budget exist only if the Gateway's parameters have a patch for them.
     pub(super) autoscaler: Option<HorizontalPodAutoscaler>,
     pub(super) disruption_budget: Option<PodDisruptionBudget>,
 }

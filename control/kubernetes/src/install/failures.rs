@@ -60,7 +60,7 @@ pub(super) async fn failed_create(cluster: &Cluster, set: &Value) -> Option<Stri
     let status = &set["status"];
     let desired = set["spec"]["replicas"].as_u64().or(status["desiredNumberScheduled"].as_u64());
     let created = status["replicas"].as_u64().or(status["currentNumberScheduled"].as_u64());
-    // An Event outlasts its cause.
+    // An Event outlasts its cause, so it is ignored once all pods have been created.
     if created >= desired {
         return None;
     }

@@ -54,7 +54,7 @@ pub async fn remove_node_agent(
     Ok(())
 }
 
-/// In the order in which they are deleted.
+/// The objects of the node agent, in the order in which they are deleted.
 fn agent_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
     let all = chart::render(namespace, &Values(json!({"nodeAgent": {"enabled": true}})).complete()?)?;
     Ok(all.into_iter().rev().filter(|object| object["metadata"]["name"] == NODE_AGENT).collect())
@@ -69,7 +69,7 @@ mod tests {
     fn the_agents_stop_before_they_lose_their_permissions() {
         let objects = agent_objects("mesh").unwrap();
         let kinds: Vec<_> = objects.iter().map(|object| text(&object["kind"])).collect();
-        // The Job's roles name these kinds, and its template looks for the last one.
+        // The roles of Helm's hook Job name these kinds, and its template looks for the last one.
         let expected = [
             "DaemonSet",
             "ClusterRoleBinding",

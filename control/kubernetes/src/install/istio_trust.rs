@@ -115,7 +115,7 @@ fn ca_certificate(secret: &Value) -> Option<Vec<u8>> {
     Some(ByteString::deserialize(encoded).ok()?.0)
 }
 
-/// The default if the `ConfigMap` is missing or invalid.
+/// Parses the `MeshConfig` in a `ConfigMap`. Returns the default if the `ConfigMap` is missing or invalid.
 fn parse_mesh_config(map: &Value) -> MeshConfig {
     let metadata = json!({"name": NAME, "namespace": ROOT_NAMESPACE});
     let document = json!({"metadata": metadata, "data": {MESH: text(&map["data"][MESH])}});
@@ -196,7 +196,7 @@ impl Istio {
     /// Whether the mesh trusts istiod's CA for Istio's trust domain. `None` if that CA is unknown.
     fn trusts_issuer(&self, own_domain: &TrustDomain, domain: &str) -> Option<bool> {
         let chain = tls::certificates(self.issuer.as_ref()?, "istiod's CA").unwrap_or_default();
-        // The file may go on with the CAs above the issuer.
+        // Only the first certificate is istiod's CA. The file may continue with the CAs above it.
         let issuer = chain.first().map_or_default(|issuer| tls::certificate_pem(issuer));
         let needed =
             TrustDomain::parse(domain).ok().and_then(|domain| TrustBundle::external(domain, issuer.as_bytes()).ok());

@@ -67,7 +67,7 @@ fn major_and_minor(version: &str) -> Option<(u32, u32)> {
 fn of_cilium(config_map: &Value) -> Option<Finding> {
     // Older releases write `strict` for the replacement of kube-proxy.
     let is_on = |key: &str| matches!(text(&config_map["data"][key]), "true" | "True" | "strict");
-    // That replacement turns the socket load balancer on, even if `bpf-lb-sock` is false.
+    // Cilium's kube-proxy replacement turns the socket load balancer on, even if `bpf-lb-sock` is false.
     let is_enabled = is_on("bpf-lb-sock") || is_on("kube-proxy-replacement");
     (is_enabled && !is_on("bpf-lb-sock-hostns-only")).then(|| Finding {
         is_error: false,
@@ -77,7 +77,7 @@ fn of_cilium(config_map: &Value) -> Option<Finding> {
 }
 
 fn of_calico(felix: &Value) -> Option<Finding> {
-    // The default is TCP.
+    // Calico's connect-time load balancing is on for TCP by default, so only `Disabled` is safe.
     (felix["spec"]["bpfEnabled"] == true && felix["spec"]["bpfConnectTimeLoadBalancing"] != "Disabled").then(|| {
         Finding {
             is_error: false,

@@ -46,7 +46,8 @@ pub(super) async fn of_servers(cluster: &Cluster, namespace: &str) -> Result<Opt
         return Ok(Some("the surplus servers are stopping".to_owned()));
     }
     let mut missing = None;
-    // An update waits for the pod that it has replaced last, so a current pod is reported first.
+    // A rolling update waits for the pod that it has replaced last. So an unready pod of the current template is
+    // reported before a missing one.
     for name in (0..servers).map(server_name) {
         let pod = cluster.get(&reference("v1", "Pod", namespace, &name)).await?;
         if !is_current(&set, &pod) {

@@ -41,7 +41,7 @@ impl Values {
         let invalid = || InstallError::Values(format!("{assignment:?} is not one PATH=VALUE, such as servers=3"));
         let (path, yaml) = assignment.split_once('=').ok_or_else(invalid)?;
         let value = if yaml.is_empty() { json!("") } else { serde_saphyr::from_str(yaml).map_err(|_| invalid())? };
-        // Helm would read a list of assignments.
+        // `a=1,b=2` is rejected, because Helm would read it as a list of assignments, and this parser as one string.
         if text(&value) == yaml && yaml.split_once(',').is_some_and(|(_, rest)| rest.contains('=')) {
             return Err(invalid());
         }
@@ -69,13 +69,14 @@ impl Values {
         json_patch::merge(&mut all, &self.0);
         let schema: Value = serde_json::from_str(SCHEMA).expect("the chart's schema is JSON");
         validate(&all, "", &schema, &schema).map_err(InstallError::Values)?;
-        // A server would not start with these.
+        // Reject the proxy values with which a server would not start.
         ProxyValues::deserialize(&all).map_err(|error| InstallError::Values(error.to_string()))?;
         Ok(all)
     }
 }
 
-/// Unlike a JSON merge patch, this keeps a `null`, which has to remove the default later.
+/// Merges `later` into `earlier`. Unlike a JSON merge patch, this keeps a `null`, which has to remove the chart's
+/// default afterwards.
 fn merge(earlier: &mut Value, later: Value) {
     match later {
         Value::Object(later) if earlier.is_object() => {

@@ -1,4 +1,4 @@
-//! The side of the command line.
+//! The command line's side of a login through Kubernetes.
 
 use http::{Request, header};
 use hyper::upgrade::Upgraded;

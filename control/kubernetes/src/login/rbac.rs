@@ -12,16 +12,17 @@ use kube::{Api, api::PostParams};
 
 use crate::api_call::{WriteError, call};
 
-/// Sets these users apart in the history.
+/// The prefix that sets the users of Kubernetes apart from others in the history.
 const NAME_PREFIX: &str = "k8s:";
 const CONCURRENT_REVIEWS: usize = 16;
 
 /// A verb, a resource and its subresource.
 type Permission = [&'static str; 3];
-/// A viewer sees the paths of requests, which is about what the logs of pods show. The role `view` of Kubernetes has
-/// it.
+/// The permission that makes a user a viewer. A viewer sees the paths of requests, which is about what the logs of pods
+/// show. Kubernetes' role `view` has this permission.
 const VIEW: Permission = ["get", "pods", "log"];
-/// An editor can shift the traffic of a rollout, as a change of the Service can. The role `edit` of Kubernetes has it.
+/// The permission that makes a user an editor. An editor can shift the traffic of a rollout, as a change of the Service
+/// can. Kubernetes' role `edit` has this permission.
 const EDIT: Permission = ["update", "services", ""];
 
 /// The login of the user who has created a request. `None` if it may see none of the `namespaces`.

@@ -1,4 +1,5 @@
-//! The server's side. Any pod can reach it, so it believes only what it reads from the API server.
+//! The server's side of a login through Kubernetes. Any pod can reach it, so it believes only what it reads from the
+//! API server.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -78,7 +79,7 @@ impl LoginServer {
         let Context { api, ca_log, .. } = &*self.context;
         let _permit = self.logins.acquire().await;
         let requests = Api::<CertificateSigningRequest>::all(api.clone());
-        // The name becomes a part of a URL.
+        // The name is validated first, because it becomes a part of a URL of the API server.
         let found = if types::is_dns_subdomain(name) { call(requests.get_opt(name)).await? } else { None };
         let request = found.filter(|request| request.spec.signer_name == SIGNER && is_recent(request));
         let request =

@@ -66,9 +66,9 @@ pub enum Mode {
 pub struct Condition {
     /// Its `status`.
     pub is_in_mesh: bool,
-    /// One word, for programs.
+    /// The reason as one word, for programs.
     pub reason: String,
-    /// For people.
+    /// The explanation, for people.
     pub message: String,
 }
 
@@ -145,7 +145,8 @@ fn condition(pod: &Value) -> Option<Condition> {
     })
 }
 
-/// The selectors of the chart's webhooks must agree with this.
+/// What a pod needs from the node agent, by its containers and labels. The selectors of the chart's webhooks must agree
+/// with this.
 fn mode(pod: &Value, namespace: &Value, istio_ambient: bool) -> Mode {
     if has_container(pod, CONTAINER) {
         return if has_container(pod, RULES_GATE) { Mode::Sidecar } else { Mode::Unmanaged };
@@ -160,8 +161,8 @@ fn mode(pod: &Value, namespace: &Value, istio_ambient: bool) -> Mode {
         (has_label(metadata, "node", "ambient") || has_label(namespace, "node", "ambient"))
             && !has_label(metadata, "none", "none")
     };
-    // A gate would wait forever if the label was removed. So its pod gets a proxy, and leaves the mesh once it has
-    // started.
+    // The init container that waits for the proxy would wait forever if the pod's label was removed. So a waiting pod
+    // still gets a proxy, and leaves the mesh once it has started.
     let has_passed = |status: &Value| status["name"] == PROXY_GATE && status["state"]["terminated"]["exitCode"] == 0;
     let is_waiting =
         has_container(pod, PROXY_GATE) && !items(&pod["status"]["initContainerStatuses"]).iter().any(has_passed);

@@ -97,7 +97,8 @@ fn kube_proxy(service: &Value) -> KubeProxy {
         return KubeProxy::default();
     }
     let tcp = items(&spec["ports"]).iter().filter(|port| is_tcp(port));
-    // With the mode Proxy, pods call the load balancer itself. Only kube-proxy enforces the source ranges.
+    // A load balancer's IP is left out if its `ipMode` is `Proxy`, since pods then call the load balancer itself. It is
+    // also left out with source ranges, which only kube-proxy enforces.
     let ingress = items(&service["status"]["loadBalancer"]["ingress"]).iter();
     let direct = ingress.filter(|one| one["ipMode"] != "Proxy" && items(&spec["loadBalancerSourceRanges"]).is_empty());
     KubeProxy {
@@ -160,7 +161,7 @@ pub(super) fn load_balancer(service: &Value) -> Option<ObjectDetails> {
     Some(ObjectDetails::LoadBalancer { gateway_uid: text(&owner["uid"]).to_owned(), addresses })
 }
 
-/// `None` while the node has no IP address.
+/// The resource with the addresses of a node. `None` while the node has no IP address.
 pub(super) fn node_addresses(node: &Value) -> Option<Resource> {
     let ips = items(&node["status"]["addresses"]).iter().filter(|one| text(&one["type"]).ends_with("IP"));
     let addresses: Vec<_> = ips.map(|one| text(&one["address"]).to_owned()).collect();
@@ -245,7 +246,7 @@ fn tls_mode(pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// `None` if the pod is ready.
+/// The state label of a pod that is terminating or unready. `None` for any other pod.
 fn state(pod: &Value, has_proxy: bool) -> Option<&'static str> {
     let conditions = items(&pod["status"]["conditions"]);
     let is_true = |condition: &str| conditions.iter().any(|one| one["type"] == condition && one["status"] == "True");

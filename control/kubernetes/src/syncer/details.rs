@@ -45,7 +45,7 @@ pub(super) enum ObjectDetails {
 pub(super) struct CustomResourceDetails {
     pub(super) generation: i64,
     pub(super) resource_version: String,
-    /// Only the [`STATUS_FIELDS`].
+    /// The object's `spec`, with only the [`STATUS_FIELDS`].
     pub(super) spec: Value,
     pub(super) status: Value,
 }

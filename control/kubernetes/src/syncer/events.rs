@@ -60,7 +60,7 @@ impl Event {
             "reportingController": "meshstore.io/syncer",
             "reportingInstance": FIELD_MANAGER,
         });
-        // Kubernetes keeps the Events of cluster-scoped objects there.
+        // Kubernetes keeps the Events of cluster-scoped objects in the namespace `default`.
         let namespace = if name.namespace.is_empty() { "default" } else { &name.namespace };
         Self { name: format!("{uid}.{:x}", hasher.finish()), namespace: namespace.to_owned(), fields }
     }

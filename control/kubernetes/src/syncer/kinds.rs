@@ -11,16 +11,16 @@ use resources::{
 pub(crate) enum Source {
     Pod,
     Node,
-    /// Only its metadata is watched, which names its `CronJob`.
+    /// A Job. Only its metadata is watched, which names its `CronJob`.
     Job,
-    /// One that is a kind of the mesh, too.
+    /// A Kubernetes resource that is also a kind of the mesh's configuration.
     Kind(Kind),
     /// A kind that the mesh ignores. Its objects are not synced, and their status says so.
     Unsupported(&'static UnsupportedKind),
 }
 
 impl Source {
-    /// The built-in ones that are watched in full.
+    /// The built-in resources of Kubernetes that are watched in full.
     pub(super) const BUILTIN: [Self; 7] = [
         Self::Pod,
         Self::Node,
@@ -31,7 +31,7 @@ impl Source {
         Self::Kind(Kind::Ingress),
     ];
 
-    /// Those that have a CRD.
+    /// The watched resources that have a CRD.
     pub(crate) fn custom() -> impl Iterator<Item = Self> {
         custom_kinds().map(Self::Kind).chain(UnsupportedKind::ALL.iter().map(Self::Unsupported))
     }
@@ -102,7 +102,7 @@ pub(super) enum Access {
     Custom,
     /// A custom resource that takes effect in the root namespace only, since it affects all others.
     RootNamespace,
-    /// Only the mesh API writes it.
+    /// The kind is never synced from Kubernetes. Only the mesh API writes it.
     Never,
 }
 
@@ -147,14 +147,14 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::Rollout
         | Kind::Objective
         | Kind::ServiceExport
-        // These grant access, but they are cluster-scoped, as a ClusterRoleBinding is.
+        // The next two kinds grant access, but they are cluster-scoped, as a ClusterRoleBinding is.
         | Kind::SingleSignOn
         | Kind::ClusterPeer => Access::Custom,
-        // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
-        // A `StoreGrant` can name the keys of any application.
+        // These kinds make the control plane, or the proxies of all namespaces, connect to an address of their author's
+        // choice. A `StoreGrant` can name the keys of any application.
         Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend | Kind::StoreGrant => Access::RootNamespace,
-        // They grant identities or roles, or have another writer. Kubernetes copies
-        // `Endpoints` into slices.
+        // These kinds grant identities or roles, or have another writer. `Endpoints` need no sync, because Kubernetes
+        // copies them into slices.
         Kind::RegistrationEntry
         | Kind::HostGrant
         | Kind::EditorGrant

@@ -120,7 +120,8 @@ impl Object {
             resource
         });
         let ignored = match source {
-            // Istio reads no settings from these. Slices have a copy of the labels of their Service.
+            // Istio reads no settings from these kinds, so they get no warnings. An EndpointSlice only has a copy of
+            // the labels of its Service.
             Source::Node | Source::Job | Source::Kind(Kind::EndpointSlice | Kind::Secret | Kind::ConfigMap) => {
                 String::new()
             }
@@ -155,7 +156,7 @@ fn retain_read_metadata(resource: &mut Resource) {
     let is_ingress = matches!(resource.id.kind, Kind::Ingress | Kind::IngressClass);
     let is_of_ingress = |key: &str| is_ingress && (is_setting(key) || CLASS_ANNOTATIONS.contains(&key));
     resource.annotations.retain(|key, _| is_of_mesh(key) || is_of_ingress(key));
-    // Selectors may name any label of these kinds.
+    // Namespaces and workloads keep all labels, because selectors may name any of them.
     if !matches!(resource.id.kind, Kind::Namespace | Kind::WorkloadEntry) {
         resource.labels.retain(|key, _| is_of_mesh(key) || key == SERVICE_LABEL);
     }
@@ -164,7 +165,7 @@ fn retain_read_metadata(resource: &mut Resource) {
 /// The result of parsing and validating an object that a user has written.
 #[derive(Debug, Default)]
 pub(super) struct ParsedObject {
-    /// `None` if the object must not touch the store at all.
+    /// The resource to store. `None` if the object must not touch the store at all.
     pub(super) resource: Option<Resource>,
     pub(super) errors: Vec<Diagnostic>,
     pub(super) warnings: Vec<Diagnostic>,
@@ -191,7 +192,8 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
             ParsedObject { resource: Some(parsed.resource), errors, warnings }
         }
         parsed => {
-            // The substitute of a policy applies to what is left of its scope. Without a scope, that is its namespace.
+            // An invalid policy fails closed for the workloads that it selects. If its selector or its targets are
+            // invalid too, that is its whole namespace.
             let is_scope = |error: &Diagnostic| {
                 error.field.is_empty()
                     || error.field.starts_with("spec.selector")
@@ -225,7 +227,7 @@ fn document(kind: Kind, object: &Value) -> Value {
     if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
         annotations.remove(LAST_APPLIED);
     }
-    // The API server chooses the name after admission.
+    // An object with `generateName` gets its name only after admission, so it is validated with a placeholder.
     if text(&metadata["name"]).is_empty() {
         metadata["name"] = format!("{}x", text(&object["metadata"]["generateName"])).into();
     }

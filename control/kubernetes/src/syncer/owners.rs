@@ -18,8 +18,8 @@ pub(super) fn workload(pod: &Value) -> String {
     label_value(match controller(pod) {
         // The owner of a static pod is its node.
         None | Some(("Node", _)) => text(&metadata["name"]),
-        // These controllers name a ReplicaSet `OWNER-HASH`, and put that hash in a label of its pods. So the owner's
-        // name follows without a watch of all ReplicaSets, of which each Deployment keeps ten.
+        // Deployments and Argo Rollouts name a ReplicaSet `OWNER-HASH`, and put that hash in a label of its pods. So
+        // the owner's name follows without a watch of all ReplicaSets, of which each Deployment keeps ten.
         Some(("ReplicaSet", name)) => {
             let owner = |label: &str| name.strip_suffix(metadata["labels"][label].as_str()?)?.strip_suffix('-');
             TEMPLATE_HASH_LABELS.into_iter().find_map(owner).unwrap_or(name)

@@ -43,7 +43,7 @@ pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Up
     join(join_all(watches), follow(context, kind, all, updates)).await;
 }
 
-/// `all`: the versions of each watch.
+/// Keeps the referenced objects of a kind in sync. `all` has the object versions from each watch.
 async fn follow(
     context: &Context,
     kind: Kind,

@@ -96,9 +96,9 @@ impl Entry {
 /// What the status and the Events of some objects are made from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StatusView {
-    /// Those that are custom resources, or need an Event.
+    /// The objects that are custom resources, or that need an Event.
     pub(super) entries: Vec<(ObjectKey, Entry)>,
-    /// The others, which may have been deleted.
+    /// The other objects, which may have been deleted.
     pub(super) without_status: Vec<ObjectKey>,
     /// The addresses of the Gateways among them, by namespace and UID.
     pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
@@ -204,7 +204,8 @@ impl State {
                             .map(|(key, _)| Id::new(Kind::Ingress, &key.namespace, &key.name));
                         self.dirty.extend(ingresses.collect::<Vec<_>>());
                     }
-                    // The pods of a deleted Job are about to terminate, so a new name would only cost a write.
+                    // The pods of a deleted Job are about to terminate, so renaming their workload would only cost a
+                    // write.
                     ObjectDetails::Job { .. } if after.is_none() => {}
                     ObjectDetails::Job { .. } => self.rename_pods_of(&name),
                     ObjectDetails::Custom(_) => _ = self.status_changes.insert(name.clone()),

@@ -79,7 +79,7 @@ struct StatusUpdate {
 /// The last write of an object. It is not repeated, also if the watch lags or the CRD has pruned one of its fields.
 struct LastWrite {
     ours: Value,
-    /// Before and after.
+    /// The object's `resourceVersion` before and after the write.
     resource_versions: [String; 2],
 }
 
@@ -219,7 +219,8 @@ impl StatusWriter<'_> {
                 .is_some_and(|since| since.elapsed() >= DEADLINE)
         };
         let overdue: BTreeSet<_> = view.entries.iter().filter(is_overdue).map(|(name, _)| name.clone()).collect();
-        // The other plans are final, and the plan of a Gateway is costly: it counts all attached routes.
+        // Only the statuses that wait for proxies are computed again. The others are final, and that of a Gateway is
+        // costly, because it counts all attached routes.
         let waiting = view.entries.iter().zip(&plans).filter(|(_, plan)| plan.awaits_proxies);
         let waiting = StatusView { entries: waiting.map(|(entry, _)| entry.clone()).collect(), ..(*view).clone() };
         let replanned = compute(compiled, Arc::new(waiting), move |name, revisions| {
@@ -255,7 +256,7 @@ impl StatusWriter<'_> {
             if !matches!(result, Ok(Ok(()))) {
                 warn!(?result, "cannot create an Event in Kubernetes, will try again");
                 self.unsettled.insert(name.clone());
-                // The others would only wait for the same timeout.
+                // The remaining Events are left for the next attempt, because each would wait for the same timeout.
                 break;
             }
             self.objects.entry(name.clone()).or_default().events.insert(created);
@@ -288,7 +289,7 @@ async fn compute(
     plans.inspect_err(|error| warn!(%error, "cannot compute the status of objects in Kubernetes")).ok()
 }
 
-/// `None` if it has to be tried again.
+/// Writes a status to the API server. `None` if the write has to be tried again.
 async fn patch(client: Client, write: StatusUpdate) -> Option<LastWrite> {
     let StatusUpdate { name, version, resource_version, ours, merged } = write;
     let resource = name.source.api_resource(version);
@@ -302,7 +303,7 @@ async fn patch(client: Client, write: StatusUpdate) -> Option<LastWrite> {
     let result = timeout(REQUEST_TIMEOUT, api.patch_status(&name.name, &parameters, &patch)).await;
     let after = match result {
         Ok(Ok(object)) => object.metadata.resource_version.unwrap_or_default(),
-        // The watch is about to deliver the version that has caused it.
+        // The object has changed meanwhile. The watch is about to deliver its new version.
         Ok(Err(kube::Error::Api(status))) if status.code == 409 => return None,
         // The object was deleted, or its CRD has no status.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => String::new(),

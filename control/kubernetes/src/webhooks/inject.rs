@@ -156,7 +156,8 @@ impl<'a> Injector<'a> {
     /// Prepares a pod whose proxy the node agent runs. Its probes stay as they are, because the pod may leave the mesh
     /// while it runs.
     pub(super) fn add_proxy_gate(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
-        // This checks all types, as in `inject`.
+        // Deserializing checks the types of all fields, because assigning to a field of a `Value` of another type
+        // panics.
         let metadata = Pod::deserialize(pod)?.metadata;
         if gateway::is_requested(pod) && gateway::placeholder(pod).is_some() && wants_sidecar(&metadata)? {
             return self.inject_gateway(pod);
@@ -179,7 +180,8 @@ impl<'a> Injector<'a> {
         let spec = &mut pod["spec"];
         warnings.extend(items(&spec["containers"]).iter().flat_map(warnings_of));
         let mut init = items(&spec["initContainers"]).to_vec();
-        // The resources of any container of the pod add nothing to the pod's own, and keep its QoS class.
+        // The init container that waits for the proxy copies the resources of the first container. That adds nothing to
+        // the pod's total, and keeps its QoS class.
         let resources = ["requests", "limits"]
             .map(|kind| (kind, pick(&spec["containers"][0]["resources"][kind], &["cpu", "memory"])));
         let gate = remove(&mut init, PROXY_GATE)
@@ -249,7 +251,7 @@ impl<'a> Injector<'a> {
         let mut sidecar = proxy_container::container(self.settings, "sidecar", &flags, &resources);
         proxy_user::assign(&mut sidecar, &self.namespace);
         sidecar["restartPolicy"] = json!("Always");
-        // The kubelet starts the next container once the first hook has returned. It runs the second when the pod is
+        // The kubelet starts the next container once `postStart` has returned, and runs `preStop` when the pod is
         // deleted. A sidecar has no probes: a restarted kubelet reports a pod as unready until it has run them again
         // (kubernetes/kubernetes#100277).
         sidecar["lifecycle"] = json!({
@@ -295,7 +297,8 @@ impl<'a> Injector<'a> {
             "args": arguments,
             "imagePullPolicy": sidecar["imagePullPolicy"],
             "env": [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIPs"}}}],
-            // A ResourceQuota requires them of every container. Equal ones add nothing to the pod's.
+            // A ResourceQuota requires `resources` of every container. A copy of the sidecar's adds nothing to the
+            // pod's total.
             "resources": sidecar["resources"],
             "securityContext": {
                 "runAsUser": 0,
@@ -328,7 +331,8 @@ fn take_istio_proxy(pod: &mut Value, warnings: &mut Vec<String>) -> Result<Proxy
 /// that time to the grace period.
 fn delay_termination(spec: &mut Value) {
     let hook = json!({"sleep": {"seconds": PRE_STOP_DELAY.as_secs()}});
-    // The API server has filled in the default. Zero asks for an immediate kill.
+    // The API server has filled in the default grace period. A period of zero asks for an immediate kill, so it gets no
+    // delay.
     let Some(grace) = spec["terminationGracePeriodSeconds"].as_u64().filter(|seconds| *seconds > 0) else { return };
     let has_hook = |spec: &Value| items(&spec["containers"]).iter().any(|one| one["lifecycle"]["preStop"] == hook);
     let is_extended = has_hook(spec);

@@ -64,7 +64,7 @@ pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionRespons
     let has_new_settings = is_new("/spec") || object["kind"] == "ServiceExport" && is_new("/metadata/annotations");
     let mut review =
         if has_new_settings { syncer::review(object, &settings.domain) } else { syncer::ValidationResult::default() };
-    // An invalid value would keep all pods of the namespace from being created.
+    // A Namespace with an invalid annotation is denied, because that would keep all of its pods from being created.
     if object["kind"] == "Namespace" && is_new("/metadata/annotations") {
         let invalid = Annotations::of_namespace(&object["metadata"]["annotations"]).err();
         review.errors.extend(invalid.map(|error| error.to_string()));
@@ -107,7 +107,8 @@ fn ephemeral_container_denial(pod: &Value, old: &Value) -> Option<String> {
     unsupported::reserved_id(&pod["spec"], added)
 }
 
-/// An object with the name of the mesh's default policy has replaced that policy for good.
+/// Warns of the deletion of a mesh-wide `STRICT` policy. If it had the name of the mesh's default policy, it has
+/// replaced that one for good.
 fn deletion_warning(object: &Value) -> Option<String> {
     let is_mesh_wide =
         object["metadata"]["namespace"] == resources::ROOT_NAMESPACE && object["spec"]["selector"].is_null();

@@ -54,7 +54,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) write: Option<StatusUpdate>,
-    /// All whose cause remains, also those that exist.
+    /// All Events whose cause remains, including those that were created already.
     pub(super) events: Vec<Event>,
     /// Whether a proxy has yet to acknowledge a change. Then the status will change without a notification.
     pub(super) awaits_proxies: bool,
@@ -187,7 +187,7 @@ impl Planner<'_> {
         let Some(revisions) = resource.compiled_revisions().filter(|_| id.kind == Kind::Ingress) else { return plan };
         let addresses = match self.ingress_addresses(id) {
             Some(addresses) => addresses,
-            // It has left our class, and no other controller has written its status since.
+            // The Ingress has left our class, and still has our address, so its status is cleared.
             None if !is_served(self.compiled, id)
                 && self.view.addresses.values().any(|ours| is_same(&ingress_status(ours), &custom.status)) =>
             {
@@ -212,7 +212,7 @@ impl Planner<'_> {
         (is_ready && !addresses.is_empty()).then_some(addresses)
     }
 
-    /// `None` if the API server has our entries already.
+    /// The write that puts our entries into an object's status. `None` if the API server has them already.
     fn update(
         &self,
         name: &ObjectKey,
@@ -279,7 +279,7 @@ impl CustomResource<'_> {
         let annotations = &stored.resource.annotations;
         let is_same = *annotations.get(UID_ANNOTATION)? == self.entry.object.uid
             && annotations.get(GENERATION_ANNOTATION)?.parse::<i64>().ok()? == self.custom.generation;
-        // A change of its parent can attach an old route.
+        // The revisions of a route's parents count too, because a change of a parent can attach an old route.
         let parents = items(&self.custom.spec["parentRefs"]).iter().filter_map(|parent| self.parent_id(parent));
         let changed = parents.filter_map(|id| self.compiled.snapshot.get(&id)).chain([stored]);
         is_same.then(|| changed.map(|one| one.modified.get()).collect())
@@ -371,7 +371,7 @@ impl CustomResource<'_> {
         if kind == Kind::GatewayClass {
             ours["supportedFeatures"] = FEATURES.split(' ').map(|name| json!({"name": name})).collect();
         }
-        // Those of an earlier generation must not stay.
+        // The status of listeners from an earlier generation must not stay, so an empty list replaces it.
         if matches!(kind, Kind::KubernetesGateway | Kind::ListenerSet) && ours["listeners"].is_null() {
             ours["listeners"] = json!([]);
         }

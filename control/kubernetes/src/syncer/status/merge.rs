@@ -17,7 +17,7 @@ const OWN_CONDITIONS: [&str; 9] = [
     "OverlappingTLSConfig",
     "InsecureFrontendValidationMode",
 ];
-/// The limits of the Gateway API's CRDs.
+/// The most entries in `status.parents` and `status.ancestors` that the CRDs of the Gateway API allow.
 const PARENTS_MAX: usize = 32;
 const ANCESTORS_MAX: usize = 16;
 
