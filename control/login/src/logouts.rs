@@ -45,9 +45,9 @@ type LoginIndex = HashMap<String, BTreeSet<String>>;
 pub struct Logouts {
     store: Client,
     config_store: ConfigStore,
-    /// With the configuration that it was built from.
+    /// The index of the logins, with the configuration that it was built from.
     index: Mutex<Option<(Snapshot, LoginIndex)>>,
-    /// By namespace.
+    /// Limits the writes of each namespace.
     write_rate: Mutex<RateLimiter<String>>,
 }
 
@@ -100,7 +100,8 @@ impl Logouts {
         for UserLogouts { user, sessions } in records {
             let mut ended = SignOuts::decode(sessions);
             ended.expires = ended.expires.min(latest + SESSION_LIFETIME_MAX.as_secs());
-            // The eviction of a forged session of the future would end all sessions that begin until then.
+            // A session that begins in the future is ignored. If such a forged record were evicted, that would end all
+            // sessions that begin before it.
             if user.len() <= USER_BYTES_MAX && Duration::from_nanos(ended.newest()).as_secs() <= latest {
                 add_sign_outs(&self.store, &format!("{prefix}{user}"), &ended).await?;
             }

@@ -89,7 +89,7 @@ pub struct Sessions {
     /// The session of each link.
     links: Mutex<Links>,
     store: Client,
-    /// By user.
+    /// Limits the sign-outs of each user.
     sign_out_rate: Mutex<RateLimiter<String>>,
 }
 

@@ -66,14 +66,14 @@ pub struct RelyingParty {
 
 /// How the browser continues a login.
 pub enum NextStep {
-    /// It goes to the identity provider, or to the command on loopback.
+    /// The browser goes to the identity provider, or to the command on loopback.
     Redirect {
         /// The value of `Location`.
         url: String,
         /// The `Set-Cookie` headers, which bind the login to this browser.
         set_cookies: HeaderMap,
     },
-    /// It shows the form for a [`Confirmation`].
+    /// The browser shows the form for a [`Confirmation`].
     AskForCode {
         /// The form's hidden field, in base64.
         login: String,
@@ -113,9 +113,9 @@ pub struct Requester {
 /// The body of `POST /v1/login/certificate`.
 #[derive(Deserialize, Serialize)]
 pub struct CertificateRequest {
-    /// From the browser's request to the command.
+    /// The ticket that the browser has passed to the command.
     pub ticket: String,
-    /// PEM.
+    /// The command's CSR, in PEM.
     pub csr: String,
 }
 
