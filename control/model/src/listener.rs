@@ -191,7 +191,8 @@ impl Listener {
     /// because they deny nothing while they cannot be enforced.
     pub fn close_unsupported(&mut self, client: Client) -> Vec<Filter> {
         if client.has(Feature::LimitFilters) && !client.has(Feature::LimitDryRun) {
-            // A gRPC server would deny all calls because of the filter, which could never deny one.
+            // A rate limit in a dry run is dropped for proxyless gRPC. It never denies a call, but a gRPC server would
+            // deny all calls because it cannot enforce the filter.
             self.filters.retain(|filter| !matches!(&*filter.kind, FilterKind::RateLimit(limit) if limit.is_dry_run));
         }
         self.filters.iter_mut().for_each(|filter| filter.close_unsupported(client));

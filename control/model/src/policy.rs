@@ -155,7 +155,8 @@ impl PolicyKind {
             Self::ErrorPages(pages) => Some(&pages.destination),
             Self::ExternalAuth(auth) => Some(&auth.service),
             Self::Login(login) => Some(&login.provider),
-            // There is no wildcard, because confinement has to know each new kind that calls something.
+            // The match has no wildcard arm, because confinement has to know each new kind of policy that calls
+            // something.
             Self::RequestHeaders(_)
             | Self::ResponseHeaders(_)
             | Self::DefaultResponseHeader(..)
@@ -198,7 +199,8 @@ impl PolicyKind {
         match self {
             Self::BasicAuth(auth) => Some(&auth.secret),
             Self::Login(login) => Some(&login.secret),
-            // There is no wildcard, because confinement has to know each new kind that holds a Secret.
+            // The match has no wildcard arm, because confinement has to know each new kind of policy that holds a
+            // Secret.
             Self::RequestHeaders(_)
             | Self::ResponseHeaders(_)
             | Self::StatusHeaders { .. }

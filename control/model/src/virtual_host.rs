@@ -24,7 +24,7 @@ pub struct VirtualHost {
 /// Consecutive routes of a virtual host that are there for the same reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RouteList {
-    /// That reason.
+    /// Why the virtual host has these routes.
     pub origin: Origin,
     /// The routes, in their order.
     pub routes: CompiledRoutes,

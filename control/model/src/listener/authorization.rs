@@ -74,13 +74,13 @@ pub type AddressRange = (IpAddr, u32);
 /// A condition on the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallerMatch {
-    /// On its SPIFFE ID.
+    /// A condition on the caller's SPIFFE ID.
     Identity(StringMatch),
     /// On the address of the connection's peer.
     PeerAddress(AddressRange),
     /// On the address of the original client, which trusted proxies may have forwarded.
     ClientAddress(AddressRange),
-    /// On a claim of its JWT, or on any element of a list.
+    /// A condition on a claim of the caller's JWT, or on any element of a list.
     Claim {
         /// The names that lead to a nested claim, the outermost first.
         path: Vec<String>,
@@ -105,7 +105,7 @@ pub enum RequestMatch {
     DestinationAddress(AddressRange),
     /// On the port to which the caller has connected.
     DestinationPort(u16),
-    /// On the SNI.
+    /// A condition on the SNI.
     ServerName(StringMatch),
 }
 

@@ -176,7 +176,8 @@ impl FilterKind {
     pub fn destination(&self) -> Option<&Destination> {
         match self {
             Self::Authorization(policy) => Some(&policy.provider()?.service.as_ref()?.service),
-            // There is no wildcard, because confinement has to know each new kind that calls something.
+            // The match has no wildcard arm, because confinement has to know each new kind of filter that calls
+            // something.
             Self::ApiHeaders
             | Self::Compression(_)
             | Self::ResponseHeaders(_)

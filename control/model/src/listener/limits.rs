@@ -24,7 +24,7 @@ pub struct RateLimit {
     pub is_dry_run: bool,
     /// Whether all requests pass while a global limit cannot be checked.
     pub fails_open: bool,
-    /// Whether all requests fail then.
+    /// Whether all requests fail while a global limit cannot be checked.
     pub fails_closed: bool,
     /// Whether the limit also counts the requests whose API key is wrong.
     pub precedes_key_check: bool,
@@ -54,7 +54,7 @@ pub struct ApiProduct {
     pub is_dry_run: bool,
     /// Whether all requests with a key pass while the limits cannot be checked.
     pub fails_open: bool,
-    /// Whether all requests fail then.
+    /// Whether all requests fail while the limits cannot be checked.
     pub fails_closed: bool,
     /// Whether it applies only to the routes of its own namespace. Confinement sets this field.
     pub is_confined: bool,

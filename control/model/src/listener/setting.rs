@@ -18,7 +18,7 @@ pub struct Setting {
 pub enum SettingKind {
     /// Whether each connection begins with a header of the PROXY protocol.
     ProxyProtocol(bool),
-    /// The destination port in such a header which means that the load balancer has terminated TLS.
+    /// The destination port in a PROXY protocol header that means that the load balancer has terminated TLS.
     HttpsPort(u32),
     /// Whether the URL of a request has the host and the port that a trusted proxy has forwarded.
     TrustForwardedHost(bool),
@@ -65,13 +65,13 @@ pub struct Tracing {
 /// Where the value of a span's attribute comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpanTag {
-    /// This text.
+    /// A literal value.
     Literal(String),
-    /// The proxy's environment variable with the first name, or else the second text.
+    /// The name of an environment variable of the proxy, and the default value.
     Environment(String, String),
-    /// The request's header with the first name, or else the second text.
+    /// The name of a request header, and the default value.
     Header(String, String),
-    /// This format.
+    /// A format string with Envoy's command operators.
     Format(String),
 }
 
