@@ -205,7 +205,7 @@ impl Observer {
         let is_long = query.resolution > RAW_RESOLUTION;
         let permit = if is_long { Arc::clone(&self.long_queries).acquire_owned().await.ok() } else { None };
         let result = self.on_disk(move |archive| {
-            // The work continues if the query is cancelled.
+            // The blocking task holds the permit, because the work continues if the query is cancelled.
             let _permit = permit;
             Ok(work(archive, &query))
         });
@@ -235,10 +235,11 @@ impl Observer {
         let mut parts = Vec::new();
         for (member, response) in others {
             all.members.push(member);
-            // The directory may still list a replaced member at the address of its successor. Totals have no origin.
+            // The directory may still list a replaced member at the address of its successor, so the same history could
+            // arrive twice. Cumulative totals have the origin 0, and always count.
             let is_new = |part: &TrafficResponse| part.origin == 0 || !first_buckets.contains_key(&part.origin);
             if let Some(mut response) = response.filter(is_new) {
-                // The member may still run release 0.4.0.
+                // The responding member may still run release 0.4.0, which counts denials in its old format.
                 response.edges.iter_mut().flat_map(edges::parts).for_each(|(_, traffic)| convert_denials(traffic));
                 first_buckets.insert(response.origin, response.first_bucket);
                 parts.push(response);

@@ -74,7 +74,7 @@ pub(crate) struct ExportSettings {
 struct Backend {
     name: String,
     settings: BackendSettings,
-    /// `None` if the settings cannot be used.
+    /// Sends data to the backend. `None` if the settings cannot be used.
     exporter: Option<Box<dyn Exporter>>,
     secrets: Secrets,
     queue: Arc<Queue>,
@@ -187,7 +187,7 @@ impl Backends {
         for (name, settings) in desired {
             let running = match before.remove(name) {
                 Some(old) if old.backend.settings == *settings => old,
-                // The queued data is already encoded for this kind of target.
+                // A changed backend of the same kind keeps its queue, whose data is already encoded for that kind.
                 Some(old) if is_same_kind(&old.backend.settings.target, &settings.target) => {
                     let queue = Arc::clone(&old.backend.queue);
                     drop(old);

@@ -44,7 +44,7 @@ impl Bucket {
     }
 }
 
-/// The oldest bucket first.
+/// A count of calls in time buckets, the oldest bucket first.
 #[derive(Default)]
 struct BucketedCounter(VecDeque<Bucket>);
 

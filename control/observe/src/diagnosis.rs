@@ -60,16 +60,16 @@ pub struct Diagnosis {
     pub(crate) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
     /// For each edge whose calls fail at a provider: its node, which is named after the resource that configures it.
     providers: BTreeMap<(NodeKey, NodeKey), NodeKey>,
-    /// By service and instance.
+    /// The health of each instance, by service and instance name.
     instances: BTreeMap<(NodeKey, String), HealthStatus>,
     /// The gateways and services that clients outside the mesh have called steadily in the minutes before.
     pub(crate) steady_entry_points: BTreeSet<NodeKey>,
-    /// The one that affects the most services is first.
+    /// The incidents. The one that affects the most services is first.
     pub incidents: Vec<Incident>,
 }
 
 impl Diagnosis {
-    /// Without the incidents.
+    /// Computes the health of all nodes and edges. The incidents are added later.
     fn new(
         catalog: &Catalog,
         now: &TrafficSums,
@@ -121,7 +121,8 @@ impl Diagnosis {
             let mut faults = replies::faults(key, now, baselines);
             let of_callee = HealthStatus::against(&edge.traffic, &earlier);
             let status = explained(replies::health(&faults, &edge.traffic).or_worse(of_callee), edge);
-            // The edge to a gateway only repeats the edges from it.
+            // Failures of a provider are not counted on the edge from clients to a gateway, which only repeats the
+            // edges from that gateway.
             if !matches!(to, NodeKey::Gateway(_)) {
                 faults.outcomes.remove(&Outcome::ProviderFailed.key());
                 if status.symptom == Symptom::Replies(Outcome::ProviderFailed) && !from.is_version() && !to.is_version()
@@ -133,7 +134,8 @@ impl Diagnosis {
                     self.providers.insert(key.clone(), provider);
                 }
             }
-            // The calls of a version to a whole service are in the edge between the services, too.
+            // An edge from one version to a whole service is skipped, because its calls are also in the edge between
+            // the two services.
             if !faults.outcomes.is_empty() && (to.is_version() || !from.is_version()) {
                 by_node.entry(to.clone()).or_default().add(&faults);
             }
@@ -245,7 +247,7 @@ fn why(symptom: Symptom, edge: &MergedEdge) -> String {
     let source = |outcome: Outcome| edge.reply_sources.get(&outcome.key()).map(|source| format!("by {source}"));
     let why = match symptom {
         Symptom::Errors => Some(in_words(&edge.reason)),
-        // The provider's resource is the name of the cause.
+        // The reason omits the provider's resource, which is already the name of the cause.
         Symptom::Replies(outcome @ Outcome::ProviderFailed) => reason(outcome),
         Symptom::Replies(outcome @ Outcome::Denied) => {
             reason(outcome).filter(|words| !words.is_empty()).or_else(|| source(outcome))

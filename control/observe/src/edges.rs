@@ -11,7 +11,8 @@ use crate::{
     history::merge_steps,
 };
 
-/// One proxy may have reported this fraction more of the same connections than the other, as its denominator.
+/// One proxy's count of the same connections may be ahead of the other's by one part in this many, because they report
+/// at different times.
 const REPORT_SKEW: u64 = 4;
 
 /// The reports of all proxies, with each call in one edge.
@@ -163,7 +164,8 @@ fn is_reported_by_source(
 
 fn service_account_and_service(edge: &Edge) -> ServiceAccountAndService {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
-    // The same service account in another cluster reports there.
+    // A caller in another cluster gets a key of its own, because its proxy reports to that cluster, even if it has the
+    // same service account as a local one.
     let service_account =
         source.map(|TrafficPeer { namespace, service_account, cluster, .. }| match cluster.as_str() {
             "" => format!("{namespace}/{service_account}"),

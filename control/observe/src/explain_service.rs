@@ -152,7 +152,7 @@ impl ExplainService {
         // The traffic history may be older than the table, for example after an upgrade.
         let first_report = table.first_report().into_iter().chain(self.state.archive.first_end()).min();
         let range = range_start(&request, first_report.unwrap_or(now), now)?..now;
-        // The members evaluate the range a little later.
+        // The query covers one more time bucket, because the other members evaluate its range a little later.
         let seconds = u32::try_from((now - range.start + RAW_RESOLUTION).min(retention(&request))).unwrap_or(u32::MAX);
         let calls = self.state.all_calls(if request.paths { seconds } else { 0 }).await;
         let gaps = gaps_of(&request, &range, &table, calls.recorded_seconds);

@@ -218,7 +218,8 @@ impl History {
         // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.last_eviction + RAW_RESOLUTION <= now {
             self.last_eviction = now;
-            // A route is not worth the counters of an edge that is only briefly idle.
+            // Only an edge of the service graph may evict edges that are briefly idle. An edge for a route only adds
+            // detail, so it replaces just those that have no traffic left in memory.
             if key.route.is_empty() {
                 self.evict_idle(now);
             } else {
@@ -241,7 +242,8 @@ impl History {
     }
 
     fn remove_used_before(&mut self, time: u64) {
-        // An instance shares its series with the others of its workload, whose counters must be monotonic.
+        // An instance shares its metric series with the other instances of its workload. The totals of an evicted edge
+        // are carried over, so that those counters stay monotonic.
         let mut evicted = HashMap::<_, CumulativeCounters>::new();
         for (_, TrackedEdge { key, totals, .. }) in self.edges.extract_if(.., |_, tracked| tracked.last_used < time) {
             evicted.entry(key.of_workloads()).or_default().add(&totals.traffic, &totals.responses());

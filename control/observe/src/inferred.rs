@@ -46,7 +46,7 @@ pub(crate) fn entry_outcome(entry: &AccessLogEntry) -> Outcome {
         ("direct_response", 300..400) => Outcome::Redirected,
         ("direct_response", ..500) | ("lua_response", ..400) => Outcome::Responded,
         ("lua_response", _) => Outcome::Denied,
-        // It may be that of a closed route.
+        // A direct response with status 5xx may come from a closed route, so its outcome is unknown.
         ("direct_response", _) => Outcome::Unknown,
         // No filter chain accepts plaintext under STRICT mTLS.
         _ if entry.protocol == "TCP" && entry.inbound && response_flags == "NR" => Outcome::Denied,
@@ -81,7 +81,8 @@ pub(crate) fn convert_report(traffic: &mut Traffic, responses: &mut [Responses])
             *class = class.saturating_sub(response.count);
         }
     }
-    // The denials of an authorizer have a flag, and are also in this counter.
+    // The denials of an external authorizer were counted above by their response flag. They are also in the old counter
+    // of denials, so they are subtracted there.
     traffic.legacy_denied_requests = traffic.legacy_denied_requests.saturating_sub(traffic.count(Outcome::Denied));
 }
 

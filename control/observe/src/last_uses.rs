@@ -23,7 +23,7 @@ pub(crate) const PAUSE_SECONDS_MAX: u64 = 5 * MINUTE;
 /// The table, as members store and exchange it. Times are seconds of Unix time.
 #[derive(Clone, Message)]
 pub(crate) struct UseTable {
-    /// By [`explain::callee_key`].
+    /// The called workloads, by [`explain::callee_key`].
     #[prost(btree_map = "string, message", tag = "1")]
     callees: BTreeMap<String, Callee>,
     /// The oldest first, with a gap between each two.

@@ -33,9 +33,9 @@ const REQUEST_BYTES_MAX: usize = 1024;
 /// Selects services, gateways or proxies. An empty field matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Their namespace.
+    /// The namespace to select.
     pub namespace: String,
-    /// Their name.
+    /// The name to select.
     pub name: String,
 }
 

@@ -27,7 +27,7 @@ use crate::{
     report::unix_time,
 };
 
-/// Keeps a limit of 0 from causing a busy loop.
+/// The shortest interval between two saves, so that a limit of 0 causes no busy loop.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The whole table of last uses is copied and written, so that happens less often than for the traffic.
 const LAST_USES_INTERVAL: Duration = Duration::from_mins(1);
@@ -144,7 +144,7 @@ impl Observer {
             }
         }
         let now = unix_time().as_secs();
-        // An Envoy sends nothing while it is idle.
+        // An Envoy sends nothing while it is idle, so any connected proxy counts as reporting.
         if !self.connected.verified().is_empty() {
             self.last_uses.lock().record_reporting(now);
         }
@@ -185,7 +185,7 @@ impl Observer {
                     let stored = self.on_disk(move |archive| archive.import(name, &response.get_ref().content)).await;
                     stored.map_err(|error| ReplicationError::Disk(name, error))?;
                 }
-                // It has expired meanwhile.
+                // The other member has deleted the segment since it listed it.
                 Err(status) if status.code() == Code::NotFound => {}
                 // One unreadable or oversized file must not block the others.
                 Err(status) if matches!(status.code(), Code::DataLoss | Code::OutOfRange) => {

@@ -25,7 +25,7 @@ pub use state::{ProxyNode, SyncStatus, is_lost, is_proxyless, proxy_problems};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;
-/// Characters of one problem.
+/// The most characters of one problem that a proxy reports.
 const PROBLEM_LENGTH_MAX: usize = 512;
 /// Unhealthy endpoints of one proxy that are kept.
 const UNHEALTHY_MAX: usize = 100;
@@ -49,7 +49,7 @@ struct LastReport {
     first_received: Instant,
     received: Instant,
     /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after
-    /// different times, so the time of that would not tell which of their records is the newest.
+    /// different delays, so the time of the closing would not tell which member has the newest record.
     disconnected: Option<Instant>,
 }
 
@@ -95,7 +95,7 @@ impl ProxyReports {
         self.last_stream
     }
 
-    /// `host`: where the proxy runs; empty if that is unknown.
+    /// Stores a proxy's report. `host` is where the proxy runs, and is empty if that is unknown.
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, host: &str, report: &ProxyReport) {
         if !self.proxies.contains_key(key) && !self.has_capacity(&key.quota_identity) {
             return;

@@ -27,7 +27,7 @@ use crate::{
     workload_names::remove_instance,
 };
 
-/// Characters of a name in a report.
+/// The most characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
 
 /// The sum of all counts of requests and connections in one report. No proxy gets near it, and no sum of reports
@@ -81,7 +81,8 @@ struct ReportingProxy {
     proxy: Option<Arc<compiler::Proxy>>,
     /// The address from which the proxy connects.
     address: Option<IpAddr>,
-    /// The last time bucket that has its gauges, and whether the current report is the one that they are from.
+    /// The last time bucket to which this proxy has added its gauges, and whether those gauges came from the current
+    /// report.
     sampled: (u64, bool),
 }
 
@@ -183,7 +184,7 @@ pub(crate) fn count_edges(
         let Some(traffic) = edge.traffic.filter(|traffic| *traffic != Traffic::default()) else { continue };
         let peer = without_local_cluster(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
         let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
-        // Each run of a job would be a new edge.
+        // The caller's instance name is dropped, or each run of a job would be a new edge.
         remove_instance(&mut source);
         destination.service = truncate(&edge.service);
         let route = truncate(&edge.route);
@@ -215,7 +216,7 @@ fn normalized(mut traffic: Traffic, responses: &mut [Responses]) -> Traffic {
     }
     for response in responses.iter().filter(|response| !response.outcome().is_reply()) {
         let (statuses, status) = if response.grpc && response.code == 200 {
-            // 2 is UNKNOWN.
+            // An invalid gRPC status counts as 2, which is UNKNOWN.
             (&mut traffic.grpc_statuses, if response.grpc_status <= 16 { response.grpc_status } else { 2 })
         } else {
             (&mut traffic.statuses, response.code.min(599))

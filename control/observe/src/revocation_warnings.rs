@@ -4,7 +4,7 @@ use proto::mesh::{JoinedHost, ProxiesResponse};
 
 use crate::proxies::{ProxyNode, is_proxyless};
 
-/// Names in one warning.
+/// The most names that one warning lists.
 const NAMES_MAX: usize = 5;
 
 /// The hosts that get new certificates for `identity`, which is `NAMESPACE/SERVICE_ACCOUNT`.

@@ -7,7 +7,7 @@ pub(crate) struct Series {
     pub(crate) name: &'static str,
     /// The metric's HELP text.
     pub(crate) help: &'static str,
-    /// Each name once.
+    /// The labels, in which each name occurs once.
     pub(crate) labels: Vec<(&'static str, String)>,
     pub(crate) value: Sample,
 }

@@ -27,9 +27,9 @@ use crate::{
 
 /// The leader election lock of the evaluator.
 const LOCK: &str = "/mesh/alerts-member";
-/// After this time, another member takes over.
+/// The TTL of the evaluator's lock. After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Followed by the ID of an alert.
+/// The key prefix of the stored alerts. The ID of an alert follows.
 const PREFIX: &str = "/mesh/alerts/";
 /// The interval of evaluations, and of retries.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -77,7 +77,8 @@ pub(crate) async fn monitor(observe: Arc<Observer>) {
         {
             notifier.get_or_insert_with(|| Notifier::new(&observe, None, Alerts::new()));
         } else if let Some(notifier) = &mut notifier {
-            // A member that was cut off from the receivers too must not report that as a new outage when it is back.
+            // The quorum is back, so an alert that no receiver has got is dropped. A member that was also cut off from
+            // the receivers must not report that as a new outage.
             notifier.tracker.alerts.retain(|_, alert| !alert.is_firing() || !alert.notified.is_empty());
         }
         if let Some(notifier) = &mut notifier
@@ -167,8 +168,8 @@ impl<'a> Notifier<'a> {
                 let is_due = self.delivered.get(name).is_none_or(|at| at.elapsed() >= RESEND_INTERVAL);
                 let next = Notification::next(&self.tracker.alerts, name, protocol, is_due, unix_time().as_secs());
                 let Some(Notification { ids, body }) = next else { continue };
-                // A deposed evaluator would repeat what its successor sends. A transaction without operations only
-                // reads.
+                // An empty transaction checks that this member still holds the lock, without writing. A deposed
+                // evaluator would repeat what its successor sends.
                 self.write(Vec::new()).await?;
                 requests.push(async move {
                     observe.backends.notify(name, body.to_string().into()).await.then_some((name, protocol, count, ids))
@@ -183,7 +184,7 @@ impl<'a> Notifier<'a> {
             }
             self.delivered.insert(name.clone(), Instant::now());
             self.save().await?;
-            // Slack allows one message a second.
+            // Only a webhook gets further requests in the same round. Slack allows one message a second.
             if protocol == AlertProtocol::Webhook && count < REQUESTS_MAX {
                 ready.push((name, protocol, count + 1));
             }

@@ -37,7 +37,8 @@ impl Notification {
         let is_resent = protocol == AlertProtocol::Alertmanager && (is_resend_due || alerts.values().any(is_new));
         let count = match protocol {
             AlertProtocol::Alertmanager => usize::MAX,
-            // Receivers close an incident by the status of the whole notification.
+            // A webhook gets one alert at a time, because receivers close an incident by the status of the whole
+            // notification.
             AlertProtocol::Webhook => 1,
             AlertProtocol::Slack => SLACK_ALERTS_MAX,
         };

@@ -19,7 +19,7 @@ use crate::{
     report::unix_time,
 };
 
-/// Followed by the ID of a silence.
+/// The key prefix of the stored silences. The ID of a silence follows.
 const PREFIX: &str = "/mesh/silences/";
 const SILENCES_MAX: usize = 100;
 const DURATION_MAX: Duration = Duration::from_hours(30 * 24);
@@ -30,7 +30,8 @@ pub(super) fn is_silenced(silences: &[Silence], labels: &Labels) -> bool {
     silences.iter().any(|silence| silence.matchers.iter().all(|(name, value)| labels.get(name) == Some(value)))
 }
 
-/// A matcher with a typing error would silence nothing, and nobody would notice until the alert fires.
+/// Validates a new silence. A matcher with a typing error would silence nothing, and that would go unnoticed until the
+/// alert fires.
 fn validate(request: &CreateSilenceRequest) -> Result<(), String> {
     if request.encoded_len() > BYTES_MAX {
         return Err(format!("the matchers and the comment may have {BYTES_MAX} bytes together"));

@@ -25,7 +25,7 @@ pub(super) struct Alert {
     pub(super) summary: String,
     pub(super) description: String,
     pub(super) starts_at: u64,
-    /// `None` while it fires.
+    /// When the alert has resolved. `None` while it fires.
     pub(super) ends_at: Option<u64>,
     /// The receivers that have accepted its present state.
     pub(super) notified: BTreeSet<String>,

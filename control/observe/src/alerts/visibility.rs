@@ -6,7 +6,8 @@ use proto::mesh::AlertsResponse;
 
 use crate::diagnosis::Incident;
 
-/// `incidents`: the visible ones. `callees`: the IDs of the nodes to which visible calls are unhealthy.
+/// Limits the problems to what a user may see. `incidents` are the visible incidents. `callees` has the IDs of the
+/// nodes to which visible calls are unhealthy.
 pub(super) fn alerts(
     visible: &Namespaces,
     incidents: &[Incident],

@@ -25,10 +25,10 @@ use super::{
 use crate::wait_for_settings;
 
 const LOCK: &str = "/mesh/audit-export/leader";
-/// After this time, another member takes over.
+/// The TTL of the exporter's lock. After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Followed by `NAME/DESTINATION` of a backend: the last revision that it has accepted. A new destination gets all
-/// entries, and an earlier one those that it has missed.
+/// The key prefix for the last revision that each backend has accepted. `NAME/DESTINATION` of the backend follows. So a
+/// new destination gets all entries, and an earlier one gets those that it has missed.
 const EXPORTED: &str = "/mesh/audit-export/revisions/";
 
 impl Backends {

@@ -21,7 +21,7 @@ pub(super) struct HttpEndpoint {
 }
 
 impl HttpEndpoint {
-    /// `headers`: those of the user. `protocol`: those that the protocol requires.
+    /// `headers` are the HTTP headers that the user has configured, and `protocol` those that the protocol requires.
     pub(super) fn new(
         endpoint: &str,
         headers: &BTreeMap<String, String>,

@@ -44,7 +44,7 @@ pub(crate) fn logs(requests: &[&AccessLogEntry]) -> ExportLogsServiceRequest {
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };
         let own = own.clone().unwrap_or_default();
-        // As in spans, so that a backend can join both.
+        // The service name is the same as in spans, so that a backend can join logs and traces.
         let name = format!("{}.{}", canonical_service(&own), own.namespace);
         let TrafficPeer { namespace, version, .. } = own;
         by_workload.entry((namespace, name, version)).or_default().push(record(request));

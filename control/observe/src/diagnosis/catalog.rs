@@ -124,7 +124,7 @@ impl NodeKey {
         if self.cluster().is_empty() { name } else { format!("{name} in {}", self.cluster()) }
     }
 
-    /// Empty for a node that is in no namespace.
+    /// The node's namespace. Empty for a node that is in none.
     pub fn namespace(&self) -> &str {
         match self {
             Self::Gateway((namespace, _))
@@ -136,7 +136,7 @@ impl NodeKey {
         }
     }
 
-    /// Empty for the local cluster.
+    /// The name of the node's cluster. Empty for the local cluster.
     pub fn cluster(&self) -> &str {
         if let Self::Remote(cluster, _) = self { cluster } else { "" }
     }
@@ -150,13 +150,14 @@ impl NodeKey {
         matches!(self, Self::Version(..))
     }
 
-    /// Without the version.
+    /// The node of the whole service, if this is the node of one of its versions.
     #[must_use]
     pub fn without_version(self) -> Self {
         if let Self::Version(service, _) = self { Self::Service(service) } else { self }
     }
 
-    /// The service that has a page.
+    /// The service of this node, which has a page in the dashboard. `None` unless the node is a service or one of its
+    /// versions.
     pub fn service(&self) -> Option<&NamespacedName> {
         match self {
             Self::Service(name) | Self::Version(name, _) => Some(name),
@@ -179,7 +180,7 @@ pub struct KnownWorkload {
 /// Where the proxy of an instance runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Placement {
-    /// Empty if it is unknown.
+    /// The proxy's host. Empty if that is unknown.
     pub(crate) host: String,
     pub(crate) is_lost: bool,
 }

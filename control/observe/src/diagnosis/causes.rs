@@ -28,7 +28,7 @@ pub(super) struct RootCause {
     pub(super) status: HealthStatus,
     /// The unhealthy instances of a service.
     pub(super) instances: Vec<String>,
-    /// The nearest first.
+    /// The nodes that this cause affects, the nearest in the call chain first.
     pub(super) affected: Vec<NodeKey>,
 }
 
@@ -133,7 +133,8 @@ impl<'a> CauseAnalysis<'a> {
     /// The unhealthy nodes that no callee explains.
     fn ends_of_call_chains(self) -> Vec<RootCause> {
         let Self { diagnosis, sums, .. } = self;
-        // An error budget burns for long after its errors, so it explains nothing that happens now.
+        // A burning SLO does not count as unhealthy here. An error budget burns for long after its errors, so it
+        // explains nothing that happens now.
         let is_unhealthy =
             |node| diagnosis.nodes.get(node).is_some_and(|one| one.is_unhealthy() && one.symptom != Symptom::Slo);
         // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own
@@ -196,12 +197,13 @@ impl<'a> CauseAnalysis<'a> {
             && ranges.filter_map(|edges| edges.get(&key)).any(|earlier| passed(&earlier.traffic) > 0);
         // A few connections to a database serve all requests, so their numbers cannot be compared.
         let follows_from_break = match symptom {
-            // An application's health check may call its dependencies. They do not disconnect its proxy.
+            // A broken dependency can explain missing endpoints, because an application's health check may call that
+            // dependency. It cannot explain a disconnected proxy.
             Symptom::Endpoints => self.catalog.placements(from).values().all(|placement| !placement.is_lost),
             Symptom::Errors | Symptom::Hung => edge.symptom == Symptom::Replies(Outcome::Denied),
             _ => false,
         };
-        // A gateway only forwards.
+        // A gateway only forwards, so any unhealthy edge from it explains its health.
         matches!(from, NodeKey::Gateway(_))
             || (has_broken && follows_from_break)
             || self.sums.nodes.get(from).is_some_and(|received| explains((edge.symptom, sent), (symptom, received)))
@@ -283,7 +285,8 @@ impl<'a> CauseAnalysis<'a> {
                 }
             }
         }
-        // In a mesh on one host, all services share it, whatever is wrong with them.
+        // A host can be a cause only in a mesh with several hosts. With one, all services share it, whatever is wrong
+        // with them.
         for (host, count) in suspects.into_iter().filter(|(_, count)| *count > 1 && hosts.len() > 1) {
             let parts: Vec<_> = causes.extract_if(.., |cause| self.host_of(cause) == Some(host)).collect();
             let state = if parts.iter().all(|part| part.status.symptom == Symptom::Endpoints) {

@@ -30,8 +30,9 @@ const ONSET_QUERIES_MAX: usize = 3;
 pub(super) const START_SECONDS_MAX: u64 = RAW_RETENTION - MINUTE;
 /// The items that an enumeration names.
 const NAMED_MAX: usize = 4;
-/// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
-/// there once six were expected, which is unlikely while the incident lasts.
+/// In the search for an incident's start, how far the cumulative excess of bad requests must fall for a period to count
+/// as a recovery. A period without bad requests gets there once six were expected, which is unlikely while the incident
+/// lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 /// Once a request has waited this long at its caller, the callee's proxy has reported it as hung if it has arrived.
 const REPORTED_WAIT_MICROS: u64 = 8_000_000;
@@ -245,7 +246,8 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
             break;
         }
     }
-    // A request counts when it completes, or once it has waited for a step.
+    // A hung request is counted only after it has waited for a step of the history, so a hang has begun earlier than it
+    // shows.
     Some(match symptom {
         Symptom::Hung => best.1.saturating_sub(2 * RAW_RESOLUTION),
         _ => best.1,

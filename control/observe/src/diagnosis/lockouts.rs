@@ -51,7 +51,8 @@ pub(super) async fn find(
     let mut candidates = Vec::new();
     for (from, to, traffic) in now.service_edges() {
         let outcomes = traffic.replies_by_outcome().map(|(outcome, _)| outcome);
-        // The edge to a gateway repeats the edges from it. But a missing route has no callee that used to be called.
+        // The edge from clients to a gateway is skipped, because it repeats the edges from that gateway. Requests
+        // without a route count there, because they have no callee.
         let is_repeated = |outcome| matches!(to, NodeKey::Gateway(_)) && outcome != Outcome::NoRoute;
         for outcome in outcomes.filter(|outcome| needs_lockout(*outcome, (from, to)) && !is_repeated(*outcome)) {
             let key = (from.clone(), to.clone());

@@ -67,7 +67,8 @@ fn by_link<'a>(catalog: &Catalog, edges: impl Iterator<Item = &'a Edge>) -> BTre
     links
 }
 
-/// It compares means, and not sums, because a host that loses packets may also lose reports.
+/// The mean latency at the caller, and the part of it that the callee does not see. Means are compared, and not sums,
+/// because a host that loses packets may also lose reports.
 fn latency_and_network_time(sent: &Traffic, served: &Traffic) -> Option<(Duration, Duration)> {
     let mean = |traffic| mean_latency(traffic).filter(|_| latency_sample_count(traffic) >= CALLS_MIN);
     let latency = mean(sent)?;
@@ -109,7 +110,8 @@ impl Timings {
                 continue;
             }
             delays.extend(is_delayed.then_some(in_network));
-            // Reports do not say which instance of a service has made a call.
+            // Reports do not say which instance of a service has made a call, so the hosts of all its instances are
+            // candidates.
             let callers: BTreeSet<_> = catalog.placements(from).values().map(|one| one.host.as_str()).collect();
             let callee = catalog.host_of(to, instance);
             if callers == [callee].into() {

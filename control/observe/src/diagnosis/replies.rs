@@ -46,7 +46,7 @@ pub(super) fn health(faults: &Traffic, traffic: &Traffic) -> HealthStatus {
 /// The replies on an edge of `now` that are faults.
 pub(super) fn faults(key: &(NodeKey, NodeKey), now: &TrafficSums, baselines: &[Arc<TrafficSums>]) -> Traffic {
     let traffic = &now.edges[key].traffic;
-    // The oldest baseline is the last one to include an incident.
+    // The usual traffic comes from the oldest baseline, which an ongoing incident reaches last.
     let usual = baselines.iter().rev().find_map(|sums| sums.edges.get(key));
     let (from, to) = key;
     let is_fault = |outcome: Outcome| match outcome {

@@ -62,7 +62,7 @@ pub(crate) trait DiagnosisSource {
     async fn effects(&self, query: RevisionQuery) -> Option<Vec<Effect>>;
 }
 
-/// `None` if the time range cannot be read.
+/// Reads the traffic of a time range, summed by node. `None` if the range cannot be read.
 pub(super) async fn read_sums(
     source: &impl DiagnosisSource,
     catalog: &Catalog,

@@ -12,9 +12,9 @@ use crate::counts::{has_answers, requests};
 pub struct TrafficSums {
     /// What each node has received.
     pub(super) nodes: BTreeMap<NodeKey, Traffic>,
-    /// Between services, and between their versions.
+    /// The traffic between services, and between their versions.
     pub(super) edges: MergedEdges,
-    /// By service and instance.
+    /// What each instance has received, by service and instance.
     pub instances: BTreeMap<(NodeKey, String), Traffic>,
     /// The length of the time range; 0 if it is unknown.
     pub(super) seconds: u64,
@@ -100,7 +100,7 @@ impl MergedEdge {
         self.traffic.add(&other.traffic);
     }
 
-    /// `None` if no connection was made.
+    /// Whether all traffic of the edge has used mutual TLS. `None` if no connection was made.
     pub fn mutual_tls(&self) -> Option<bool> {
         (self.mutual_tls || self.plaintext).then_some(!self.plaintext)
     }

@@ -31,7 +31,7 @@ pub(super) struct Fault {
     pub(super) symptom: Symptom,
     /// Whether the application is down or unreachable.
     pub(super) is_absent: bool,
-    /// It began in this time range, in seconds of Unix time.
+    /// The time range in which the incident began, in seconds of Unix time.
     pub(super) step: Range<u64>,
 }
 
@@ -70,7 +70,7 @@ impl Fault {
     fn can_follow_from(&self, effect: Effect) -> bool {
         match effect {
             Effect::Fails => true,
-            // Neither a route nor a policy stops an application, or drops its packets.
+            // A changed route or policy cannot explain an application that is down or unreachable.
             _ if self.is_absent => false,
             Effect::Denied => matches!(self.symptom, Symptom::Replies(_)),
             Effect::Rerouted => !matches!(
@@ -87,7 +87,8 @@ impl Fault {
         let query = RecordedRequestsRequest {
             filter: Some(TapFilter { service: host.clone(), failed: true, ..TapFilter::default() }),
             until: i64::try_from(step.end).ok()?,
-            // A request counts in the step of its report, which follows within a second.
+            // The query covers one more second, because a request counts in the step of its report, which follows
+            // within a second.
             seconds: u32::try_from(step.end - step.start + 1).ok()?,
             limit: u32::MAX,
             ..RecordedRequestsRequest::default()
@@ -124,7 +125,7 @@ impl Suspects {
         })
     }
 
-    /// The newest one.
+    /// The newest of the suspected revisions.
     pub(super) fn revision(&self) -> i64 {
         self.revisions.last().copied().unwrap_or_default()
     }

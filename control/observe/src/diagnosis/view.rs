@@ -29,7 +29,8 @@ use crate::{
     report::unix_time, visibility,
 };
 
-/// Enough for the live view, and for a few users who query earlier time ranges.
+/// The most baselines that are cached. That suffices for the live view, and for a few users who query earlier time
+/// ranges.
 const BASELINES_MAX: usize = 50;
 /// The plans of revisions that are kept, and for how long.
 const PLANS_MAX: usize = 100;
@@ -42,7 +43,7 @@ const CHANGES_MAX: u32 = 200;
 pub struct MeshView {
     /// The services and workloads, and the node of each caller and callee.
     pub catalog: Catalog,
-    /// Each call is in one edge.
+    /// The traffic, deduplicated so that each call is in one edge.
     pub traffic: TrafficResponse,
     /// The members and proxies as they are now, whatever the time range.
     pub proxies: Arc<ProxiesResponse>,
@@ -79,7 +80,7 @@ impl Observer {
     /// The whole mesh. All requests for the same time range within a second get the same view.
     pub(crate) async fn view(&self, (until, seconds): TimeRange) -> Result<Arc<MeshView>, Status> {
         let seconds = if u64::from(seconds) == MINUTE { 0 } else { seconds };
-        // It is large, and part of every response.
+        // The future is boxed because it is large, and would otherwise be part of the future of every query.
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();
             let request = ObserveRequest { until, seconds, ..ObserveRequest::default() };
@@ -117,7 +118,8 @@ impl Observer {
             .filter(|service| visible.contains(&service.namespace))
             .cloned()
             .collect();
-        // Only its proxies tell that a caller is a gateway.
+        // The catalog also needs the proxies of calling gateways, because only those proxies show that a caller is a
+        // gateway.
         let callers = traffic.edges.iter().filter_map(|edge| Some(whole.catalog.caller(edge.source.as_ref()?)));
         let gateways: HashSet<_> = callers.filter(|node| matches!(node, NodeKey::Gateway(_))).collect();
         let of_gateways = whole.proxies.proxies.iter().filter(|proxy| gateways.contains(&whole.catalog.node_of(proxy)));
@@ -128,7 +130,8 @@ impl Observer {
         Ok(Arc::new(MeshView { catalog, traffic, proxies: Arc::new(proxies), diagnosis }))
     }
 
-    /// The host name of a service. Without one, the workloads of that name have a page, too.
+    /// The host name of a service. If no such service exists, it is derived from the name, because workloads without a
+    /// service have a dashboard page too.
     pub fn host_of(&self, (namespace, name): &NamespacedName) -> String {
         let services = self.description.services();
         let described = services.iter().find(|service| service.namespace == *namespace && service.name == *name);
@@ -258,7 +261,8 @@ pub struct ServiceHealth {
     pub name: NamespacedName,
     /// Its health in the diagnosis.
     pub health_status: HealthStatus,
-    /// Without a description of the service, the connected workloads that were called.
+    /// The number of endpoints. For a service that the configuration lacks, these are the connected workloads that were
+    /// called.
     pub endpoints: usize,
     /// The calls to it in the time range.
     pub received: Traffic,

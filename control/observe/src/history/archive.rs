@@ -207,7 +207,7 @@ impl Archive {
         Ok(self.read(name)?.map(|(_, segment)| Arc::new(segment)))
     }
 
-    /// `None` if the segment is lost. An error may be temporary.
+    /// Reads the file of a segment, and decodes it. `None` if the segment is lost. An error may be temporary.
     fn read(&self, name: SegmentName) -> io::Result<Option<(Vec<u8>, Segment)>> {
         let path = self.path(name);
         let read = fs::read(&path).and_then(|content| Segment::decode(name, &content).map(|found| (content, found)));
@@ -263,7 +263,7 @@ impl Archive {
             *unsaved_origin = None;
         }
         if let Err(error) = tls::write_private(path, content) {
-            // If this fails too, the next start removes it.
+            // Remove the temporary file. If that fails too, the next start removes it.
             fs::remove_file(path.with_added_extension("new")).ok();
             return Err(error);
         }
@@ -290,7 +290,7 @@ fn list(directory: &Path) -> io::Result<Inventory> {
         if let Some(name) = entry.file_name().to_str().and_then(SegmentName::parse) {
             inventory.0.extend(entry.metadata().map(|file| (name, file.len())));
         } else if entry.path().extension().is_some_and(|extension| extension == "new") {
-            // On a read-only disk the segments are still worth reading.
+            // A failure is ignored, because on a read-only disk the segments are still worth reading.
             fs::remove_file(entry.path()).ok();
         }
     }

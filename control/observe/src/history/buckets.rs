@@ -54,7 +54,8 @@ impl TimeBuckets {
             return;
         }
         if let Some(segment) = self.current_segment() {
-            // A key counts for the first bucket that has it.
+            // Buckets share the keys of their edges, so the memory of a key counts only for the first bucket that has
+            // it.
             let new_keys = self.current.range(self.last_id + 1..).map(|(_, (key, _))| key);
             let bytes = new_keys.map(|key| size_of::<EdgeKey>() + key.name_bytes()).sum::<usize>()
                 + size_of_val(&*segment.keys)

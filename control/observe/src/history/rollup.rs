@@ -22,14 +22,14 @@ use super::{
 const EDGES_FACTOR: usize = 5;
 /// The factor for one service account.
 const SERVICE_ACCOUNT_EDGES_FACTOR: usize = 2;
-/// An edge counts once more for each time that its names have this length.
+/// An edge counts as one more edge against the limits for each this many bytes of its names.
 const KEY_BYTES: usize = 512;
 
 /// Which edges are not merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grouping {
     Instances,
-    /// Without the instance of the destination, and the host of the reporter.
+    /// Edges are merged if they differ only in the destination's instance or the reporter's host.
     Workloads,
     /// All edges are one.
     Mesh,
@@ -45,7 +45,7 @@ pub(super) struct Rollup {
     /// The index of each key of the input and of the output.
     indexes: HashMap<Arc<EdgeKey>, usize>,
     weight: usize,
-    /// By namespace and service account of the reporter.
+    /// The weighted number of edges, by namespace and service account of the reporter.
     service_account_weights: HashMap<(String, String), usize>,
     /// Edges that did not fit, once for each segment.
     pub(super) dropped_edges: u64,

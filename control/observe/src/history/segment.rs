@@ -13,9 +13,9 @@ use super::{EdgeKey, block::Block, file, tiers::SegmentName};
 /// Time buckets of one origin, with the keys of their edges.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Segment {
-    /// By the indexes in the blocks.
+    /// The keys of the edges, at the indexes that the blocks use.
     pub(super) keys: Vec<Arc<EdgeKey>>,
-    /// Oldest first.
+    /// The time buckets, oldest first.
     pub(super) blocks: Vec<Block>,
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Tier {
     span: u64,
 }
 
-/// Finest first.
+/// The tiers that are rolled up, the finest first.
 pub(super) const ROLLUPS: [Tier; 3] = [
     Tier { resolution: MINUTE, span: 10 * MINUTE },
     Tier { resolution: HOUR, span: HOUR },

@@ -6,7 +6,7 @@ use proto::mesh::{Responses, Traffic};
 
 /// Maximum cardinality of an edge's response labels. Further responses are counted by status class.
 const RESPONSES_MAX: usize = 64;
-/// Characters of Envoy's response flags.
+/// The most characters of Envoy's response flags that are kept.
 const FLAGS_LENGTH_MAX: usize = 32;
 
 /// The counters since an edge was first reported.
@@ -20,7 +20,7 @@ pub(super) struct CumulativeCounters {
 impl CumulativeCounters {
     pub(super) fn add(&mut self, traffic: &Traffic, responses: &[Responses]) {
         self.traffic.add(traffic);
-        // Metrics have Istio's buckets instead.
+        // The fine latency histogram is dropped, because the metrics use Istio's buckets instead.
         self.traffic.latencies.clear();
         for Responses { code, grpc, grpc_status, flags, count, .. } in responses {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();

@@ -80,7 +80,7 @@ fn rate(settings: &SloSettings, counts: SliCounts) -> f64 {
     counts.error_rate() / (1.0 - settings.target).max(f64::EPSILON)
 }
 
-/// For example `5m`, `1h` or `3d`.
+/// Formats the length of a window for a label, for example `5m`, `1h` or `3d`.
 pub(super) fn window_label(seconds: u64) -> String {
     match seconds {
         0..3600 => format!("{}m", seconds / 60),

@@ -30,7 +30,7 @@ use crate::{
 
 /// The leader election lock of the SLO evaluator.
 const LOCK: &str = "/mesh/objectives-member";
-/// After this time, another member takes over.
+/// The TTL of the evaluator's lock. After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
 /// The evaluation interval.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ const SAVE_INTERVAL: Duration = Duration::from_mins(3);
 const REPORT_DELAY: u64 = 10;
 /// Minutes that are counted again each time.
 const RECOUNTED_MINUTES: u64 = 3;
-/// Hours that are backfilled after an outage. Only its start has traffic that is not stored.
+/// The most hours that are backfilled after an outage. Only the start of an outage has traffic that is not stored.
 const OUTAGE_HOURS_MAX: u64 = 48;
 
 /// Namespace and name.
@@ -135,7 +135,7 @@ impl SloEvaluator<'_> {
 
     /// Counts the last minutes of the whole mesh.
     async fn count(&self, slo: &mut TrackedSlo, settings: &SloSettings, now: u64) {
-        // Longer ranges would come in hours.
+        // The range is limited, because the history would return a longer one in hourly buckets.
         let from = slo.from.max((now / 60 + 1).saturating_sub(MINUTES));
         // A few seconds more, so that rounding and the members' clocks cannot cut off the start of the first minute.
         let Some(reports) = sli::query(self.observe, settings, 0, now.saturating_sub(from * 60) + REPORT_DELAY).await
@@ -150,7 +150,8 @@ impl SloEvaluator<'_> {
         if (1..from).contains(&counted_until) {
             self.count_hours(slo, settings, counted_until / 60, from / 60).await;
         }
-        // A member that responds again has the requests that it had not replicated.
+        // When a member responds again, all minutes are counted again, because it has requests that it had not
+        // replicated.
         let has_returned = std::mem::replace(&mut slo.responders, responders) < responders;
         slo.from = if has_returned { 0 } else { (now / 60).saturating_sub(RECOUNTED_MINUTES - 1) };
     }

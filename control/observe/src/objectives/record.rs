@@ -119,7 +119,7 @@ pub(super) async fn delete_others(
 
 /// The gaps between the keys of `kept`. Deleting them needs no list of the keys, of which each SLO has hundreds.
 fn ranges_of_others(kept: &[(String, String)]) -> Vec<KeyRange> {
-    // In ASCII, 0 follows the slash.
+    // The end of a prefix's range replaces its final slash by `0`, which is the next character in ASCII.
     let end_of = |prefix: &str| format!("{}0", &prefix[..prefix.len() - 1]);
     let mut prefixes: Vec<_> = kept.iter().map(prefix).collect();
     prefixes.sort();

@@ -80,7 +80,7 @@ fn counts(traffic: &Traffic, sli: Sli) -> SliCounts {
     SliCounts { good, all }
 }
 
-/// For example `99.9 % of requests succeed in 30 days`.
+/// Describes an SLO, for example `99.9 % of requests succeed in 30 days`.
 pub(super) fn text(settings: &SloSettings) -> String {
     let percent = (settings.target * 1e6).round() / 1e4;
     let good = match settings.sli {
@@ -90,7 +90,7 @@ pub(super) fn text(settings: &SloSettings) -> String {
     format!("{percent} % of requests {good} in {}", window_text(settings.window))
 }
 
-/// For example `30 days` or `12 hours`.
+/// Formats the window of an SLO, for example `30 days` or `12 hours`.
 fn window_text(span: Duration) -> String {
     let hours = span.as_secs() / 3600;
     match (hours, hours.is_multiple_of(24)) {

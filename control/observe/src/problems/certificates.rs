@@ -12,7 +12,8 @@ use crate::ProxyNode;
 
 /// The longest time for which a certificate counts as expiring.
 const NOTICE: Duration = Duration::from_hours(14 * 24);
-/// The same for the CA. A company needs weeks to sign the next intermediate CA.
+/// The longest time for which a CA certificate counts as expiring. A company needs weeks to sign the next intermediate
+/// CA.
 const CA_NOTICE: Duration = Duration::from_hours(30 * 24);
 
 pub(super) fn check(observed: &Observations, found: &mut Problems) {

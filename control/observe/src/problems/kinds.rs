@@ -45,7 +45,7 @@ macro_rules! kinds {
             condition: $condition,
             next_step: $next_step,
         };)*
-        /// In the order in which problems are listed.
+        /// All kinds of problems, in the order in which they are listed.
         pub(crate) const ALL: &[&Kind] = &[$($kind),*];
     };
 }

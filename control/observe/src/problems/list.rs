@@ -6,7 +6,7 @@ use types::printable;
 
 use super::kinds::{self, Kind};
 
-/// Characters of a label's value or of a text.
+/// The most characters of a label's value or of a text.
 const TEXT_LENGTH_MAX: usize = 500;
 /// The proxies or resources that a description names.
 const NAMED_MAX: usize = 3;
@@ -37,7 +37,7 @@ pub(crate) struct Problem {
 impl Problem {
     pub(super) fn describe(&mut self, description: &str) -> &mut Self {
         let text = description.trim().trim_end_matches('.');
-        // The next step is shown right after it, so it must end as a sentence does.
+        // The description must end with a period, because the advice on what to do is shown right after it.
         self.description = if text.is_empty() { String::new() } else { truncated(&format!("{text}.")) };
         self
     }

@@ -51,7 +51,8 @@ fn check_incidents(MeshView { catalog, diagnosis, .. }: &MeshView, found: &mut P
             if kind == kinds::PROVIDER_FAILING && (is_real || affected.iter().any(|node| declared.contains(&node.id))) {
                 found.add(kind, &[("resource", node.name())], summary)
             } else if kind == kinds::SERVICE_DEGRADED && worst_affected == Health::Down {
-                // The cause replaces the critical problem of the service that is down.
+                // A degraded cause is reported as failing if it has taken another service down, because it replaces the
+                // critical problem of that service.
                 found.add(kinds::SERVICE_FAILING, &node.subject(), summary)
             } else {
                 found.add(if is_real { kind } else { kinds::CALLS_UNHEALTHY }, &node.subject(), summary)

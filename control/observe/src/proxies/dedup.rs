@@ -10,7 +10,7 @@ const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls
 /// The proxies of all members, each once. The newest record of a proxy hides its older ones. So a proxy that has moved
 /// to another member is not listed as disconnected, and one that has stopped cleanly is not listed at all.
 pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
-    // Its address, which is the second part of its ID, may differ from member to member.
+    // A proxy's address is ignored, because that part of its node ID may differ from member to member.
     let id = |proxy: &ObservedProxy| {
         let state = proxy.state.clone().unwrap_or_default();
         (state.id.split('~').nth(2).unwrap_or(&state.id).to_owned(), state.spiffe_id)

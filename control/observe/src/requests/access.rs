@@ -40,8 +40,8 @@ impl Observer {
                 check_service(&shared, user.as_ref(), &service)?;
             }
         });
-        // Either stream closes the tap: `None` marks the end of the entries, and gRPC and the dashboard stop at an
-        // error.
+        // The tap closes when its entries end, which `None` marks, or when access is denied, since gRPC and the
+        // dashboard stop at an error.
         let requests = tap(self, request, limited)?.map(Some).chain(stream::iter([None]));
         let both = stream::select(requests, denied.map(Some));
         Ok(both.scan((), |(), item| std::future::ready(item)).boxed())

@@ -37,7 +37,7 @@ pub(super) fn tap(
 ) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
     let rate = shared.requests.taps.rate(request.rate_max);
     let filter = request.filter.unwrap_or_default();
-    // Two proxies log most requests.
+    // The tap reads entries at twice its rate, because two proxies log most requests.
     let logged = if request.local_only { rate } else { rate.saturating_mul(2) };
     let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
     let own = shared.requests.taps.open(user, filter.clone(), logged, sender.clone())?;

@@ -10,7 +10,7 @@ use std::{
 
 use proto::mesh::{AccessLogEntry, Outcome, TrafficPeer};
 
-/// Proxies send their entries every 100 ms.
+/// How long an entry waits for the other proxy's entry of the same request. Proxies send their entries every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
 /// Entries that wait at the same time. More are emitted unpaired.
 const WAITING_MAX: usize = 10_000;
@@ -18,21 +18,22 @@ const WAITING_MAX: usize = 10_000;
 /// Requests that only one proxy has logged so far.
 #[derive(Default)]
 pub(super) struct RequestCorrelator {
-    /// In the order of arrival.
+    /// The entries that wait for the other proxy's entry, in the order of their arrival.
     waiting: VecDeque<UnpairedRequest>,
 }
 
 struct UnpairedRequest {
     since: Instant,
     request: AccessLogEntry,
-    /// The other side is known too. It stays for further attempts of the caller's proxy.
+    /// Whether this entry has been merged with the other proxy's. It then stays, for further attempts of the caller's
+    /// proxy.
     is_paired: bool,
 }
 
 impl RequestCorrelator {
     /// Adds one proxy's entry. Returns an entry that is ready to be sent.
     pub(super) fn add(&mut self, request: AccessLogEntry, now: Instant) -> Option<AccessLogEntry> {
-        // Without mutual TLS there is no other proxy.
+        // Without mutual TLS, no second proxy logs the request, so the entry does not wait.
         if !request.mutual_tls || request.request_id.is_empty() {
             return Some(request);
         }

@@ -84,7 +84,7 @@ impl Observer {
     }
 }
 
-/// Both are bounded, since each entry gets a copy.
+/// The name of an Envoy's log, and its workload. Both are truncated, since each entry gets a copy.
 fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, TrafficPeer) {
     (truncate(&log_name), truncated(node.as_ref().map_or_default(envoy_entry::workload)))
 }
@@ -172,7 +172,8 @@ fn traffic(request: &AccessLogEntry) -> Traffic {
     Traffic { request_bytes, response_bytes, ..traffic }
 }
 
-/// The bucket of a size. The numbers of the bounds in bytes are those of the durations in milliseconds.
+/// The histogram bucket of a size. The bounds in bytes are the same numbers as the bounds for durations in
+/// milliseconds.
 fn size_bucket(bytes: u64) -> usize {
     DurationHistogram::MESH.iter().take_while(|bound| bound.as_secs_f64() * 1000.0 < number(bytes)).count()
 }

@@ -35,7 +35,7 @@ use crate::{
 
 /// The failed requests of one edge.
 const FAILED_MAX: usize = 20;
-/// A failure after this time without any is kept: it shows when an incident began.
+/// The first failure after this long without any is kept, because it shows when an incident began.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The slowest requests of one edge.
 const SLOWEST_MAX: usize = 10;
@@ -67,7 +67,7 @@ struct FailureBurst {
 
 #[derive(Default)]
 struct EdgeRequests {
-    /// The oldest first.
+    /// The failed requests, the oldest first.
     failed: VecDeque<AccessLogEntry>,
     slowest: Vec<AccessLogEntry>,
     /// The latest burst of other failures than 4xx, and that of 4xx.
@@ -229,7 +229,7 @@ impl FlightRecorder {
         };
         let mut found: Vec<_> = self.edges().flat_map(|(_, edge)| edge.all()).filter(matches).collect();
         found.sort_by_key(|request| order(query, request));
-        // Both proxies of a request may have an entry.
+        // Twice the limit is returned, because both proxies of a request may have an entry.
         found.into_iter().take(2 * limit(query)).cloned().collect()
     }
 }

@@ -66,7 +66,7 @@ fn redact_url(span: &mut Span) {
     }
 }
 
-/// `None`: all.
+/// The backends that a request's metadata names. `None` means all backends.
 fn backends(metadata: &MetadataMap) -> Option<Vec<String>> {
     let names = metadata.get(BACKEND)?.to_str().ok()?;
     Some(names.split(',').map(|name| name.trim().to_owned()).collect())
