@@ -53,7 +53,7 @@ pub(crate) fn host(target: &str) -> Option<String> {
     is_valid.then(|| with_port.map_or(target, |(host, _)| host).to_ascii_lowercase())
 }
 
-/// `None` if the name is no target.
+/// Translates the listener and the routes for a gRPC target. `None` if the name is no target.
 pub(crate) fn translate(target: &str, is_c_core: bool, mut builder: TranslationBuilder<'_>) -> Option<Translation> {
     let tables = [format!("{HTTP_PROXY_ROUTES}/{}", host(target)?), HTTP_PROXY_ROUTES.to_owned()];
     let found = tables.iter().find_map(|table| virtual_host(builder.read(table)?, &target.to_ascii_lowercase()));

@@ -29,7 +29,8 @@ pub(crate) fn translate(name: &str, mut builder: TranslationBuilder<'_>) -> Tran
     let (mut cluster, endpoints) = supported(name, &mut builder).unwrap_or_default();
     name.clone_into(&mut cluster.name);
     if cluster.cluster_discovery_type.is_none() {
-        // With another name, a client never combines a new transport with the endpoints of the old one.
+        // The endpoints for plaintext have an EDS name of their own, so a client never combines a new transport with
+        // the endpoints of the old one.
         let service_name =
             if cluster.transport_socket.is_some() { name.to_owned() } else { format!("{name}|plaintext") };
         builder.write(&service_name, &assignment(&service_name, endpoints));
@@ -50,7 +51,7 @@ fn supported(name: &str, builder: &mut TranslationBuilder<'_>) -> Option<(Cluste
         DiscoveryType::Static | DiscoveryType::OriginalDst => return None,
     };
     retain(&mut localities, |one| !matches!(one.health_status(), HealthStatus::Unhealthy | HealthStatus::Draining));
-    // An east-west gateway needs an SNI and another cluster's roots.
+    // Endpoints in other clusters are dropped, because an east-west gateway needs an SNI and another cluster's roots.
     retain(&mut localities, |one| !has_label(one, PEER_KEY));
     let transport_socket = match choose_transport(&sidecar, &mut localities) {
         Some(socket) if socket.name != "envoy.transport_sockets.raw_buffer" => {
@@ -142,7 +143,8 @@ fn outlier_detection(sidecar: &OutlierDetection) -> Option<OutlierDetection> {
         // gRPC ejects above its threshold, and Envoy at it.
         failure_percentage_threshold: number(percent.saturating_sub(1)),
         failure_percentage_request_volume: request_volume,
-        // Every status but OK is a failure, so a few NOT_FOUND would eject the only endpoint.
+        // Ejection needs at least two endpoints. gRPC counts every status but OK as a failure, so a few NOT_FOUND would
+        // eject the only endpoint.
         failure_percentage_minimum_hosts: number(2),
         ..Default::default()
     })

@@ -45,7 +45,7 @@ pub struct Translator {
 }
 
 impl Translator {
-    /// For the library with this `user_agent_name` in its xDS node.
+    /// Creates a translator for the gRPC library with this `user_agent_name` in its xDS node.
     pub fn new(user_agent: &str) -> Self {
         Self { is_c_core: user_agent.starts_with("gRPC C-core"), ..Self::default() }
     }

@@ -109,7 +109,8 @@ impl ConditionTranslator {
             }
             Some(Identifier::NotId(inner)) => Identifier::NotId(Box::new(self.principal(*inner, !assumed))),
             Some(same @ (Identifier::Any(_) | Identifier::Authenticated(_) | Identifier::DirectRemoteIp(_))) => same,
-            // That includes `remote_ip`, for which gRPC takes a gateway's address and not its client's.
+            // All other principals are unsupported. That includes `remote_ip`, for which gRPC would take a gateway's
+            // address and not its client's.
             _ => {
                 self.has_unsupported = true;
                 let always = Identifier::Any(true);
@@ -120,7 +121,7 @@ impl ConditionTranslator {
     }
 }
 
-/// `denies`: a match denies the call.
+/// Translates a header matcher. `denies` says whether a match denies the call.
 fn header(mut matcher: HeaderMatcher, denies: bool) -> Rule {
     use MatchPattern::{Contains, Exact, Prefix, Suffix};
     matcher.name.make_ascii_lowercase();

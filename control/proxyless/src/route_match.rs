@@ -49,7 +49,7 @@ fn alternatives(header: &HeaderMatcher, target: &str) -> Option<Vec<Option<Heade
         ":authority" | "host" => target,
         ":method" => "POST",
         ":scheme" => "http",
-        // gRPC routes a call before it adds these.
+        // These headers cannot be matched, because gRPC routes a call before it adds them.
         name if name.starts_with(':') || ["content-type", "user-agent"].contains(&name) || is_hidden_header(name) => {
             return None;
         }

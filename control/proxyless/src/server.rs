@@ -57,14 +57,16 @@ pub(crate) fn translate(name: &str, address: SocketAddr, mut builder: Translatio
     // The other chains are for callers from other clusters, whose roots gRPC does not have.
     let chain = sidecar.filter_chains.into_iter().find(|chain| chain.filter_chain_match.is_none())?;
     let mut authorization = Authorization::default();
-    // This replaces the SAN check. It also denies plaintext at a server that was created without xDS credentials.
+    // An RBAC rule for the accepted peers replaces the SAN check, which gRPC servers lack. It also denies plaintext at
+    // a server that was created without xDS credentials.
     let peers = if let Some(socket) = &chain.transport_socket { Some(tls::accepted_peers(socket)?) } else { None };
     for filter in chain.filters {
         authorization.add_network_filter(filter);
     }
     let Authorization { mut rules, unsupported } = authorization;
     rules.resize(rules.len().max(POLICY_FILTERS), rbac::empty(Action::Deny));
-    // So no listener is ever combined with rules for which it lacks a filter.
+    // The route table's name has the number of RBAC filters, so a listener is never combined with rules for which it
+    // lacks a filter.
     let routes_name = format!("{name}/{}", rules.len());
     let unsupported = Struct { fields: unsupported.into_iter().map(|name| (name, string_value("denies"))).collect() };
     let chain = FilterChain {
@@ -165,7 +167,7 @@ fn routes(name: &str, rules: Vec<Rbac>) -> RouteConfiguration {
 }
 
 fn connection_manager(preconditions: Rbac, routes: &str, policy_filters: usize) -> Filter {
-    // They deny every call unless the routes override them.
+    // The listener's RBAC filters for policies deny every call, unless the routes override them.
     let policies = (0..policy_filters).map(|index| (filter_name(index), rbac::empty(Action::Allow)));
     let filters = [("rbac.preconditions".to_owned(), preconditions)].into_iter().chain(policies);
     let filters = filters.map(|(name, rules)| http_filter(&name, any(&rbac_filter(rules))));

@@ -11,7 +11,7 @@ const OVERHEAD_BYTES: usize = 2048;
 /// A listener with its routes, or a cluster with its endpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Translation {
-    /// `None` for a resource that was missing.
+    /// The sidecar's resources that the translation has read. `None` stands for one that was missing.
     inputs: BTreeMap<(ResourceType, String), Option<Arc<EncodedResource>>>,
     outputs: Vec<Arc<EncodedResource>>,
 }
