@@ -22,8 +22,8 @@ pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The buckets of one limit that are stored in each interval.
 const SAVED_BUCKETS_MAX: usize = 500;
-/// The same for all limits together, and the keys of all limits in the store. Beyond these, each limit gets an equal
-/// share.
+/// The most buckets of all limits together that are stored in each interval, and the most keys in the store. Beyond
+/// these, each limit gets an equal share.
 const SAVED_TOTAL_MAX: usize = 5_000;
 const STORED_TOTAL_MAX: usize = 250_000;
 /// A prefetch gets at most this fraction of a quota. What a proxy does not use of a quota is lost until the end of the

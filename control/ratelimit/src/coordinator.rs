@@ -39,7 +39,8 @@ const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The operations of one transaction.
 const WRITES_MAX: usize = 1_000;
 const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
-/// Shorter than the proxy's timeout, so that the proxy receives the error.
+/// The timeout of a call to the coordinator. It is shorter than the proxy's timeout, so that the proxy receives the
+/// error.
 const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(crate) struct Coordinator {
@@ -48,7 +49,7 @@ pub(crate) struct Coordinator {
     own_address: String,
     connector: Connector,
     limits: Limits,
-    /// They exist while this member is the coordinator.
+    /// The global buckets, which exist only while this member is the coordinator.
     buckets: Mutex<Weak<Mutex<GlobalBuckets>>>,
     /// The last connection to another member, with its address.
     remote: Mutex<Option<(String, Channel)>>,

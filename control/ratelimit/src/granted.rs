@@ -12,7 +12,8 @@ use types::{
 };
 
 pub(crate) struct GrantedTokens {
-    /// By a digest of the identity and the global bucket. An eviction only loses a return.
+    /// The granted tokens, by a digest of the identity and the global bucket. After an eviction, the identity only
+    /// cannot return those tokens.
     granted: Mutex<Buckets>,
     entries_max: usize,
 }

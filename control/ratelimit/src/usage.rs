@@ -62,7 +62,7 @@ pub(crate) async fn write(store: &Client, report: ReportUsageRequest) -> Result<
     let put = |Usage { day, namespace, client, product, operation, status, requests }| {
         let key = format!("{PREFIX}{day}/{namespace}/{client}/{product}/{status}/{:016x}/{operation}", report.reporter);
         let total = format!("{requests:020}");
-        // A comparison with the value of a missing key is false.
+        // The write is in the `else` branch, because a comparison with the value of a missing key is false.
         let is_stale = Compare::value(key.clone()).is(CompareResult::Greater, total.clone());
         Op::Txn(Txn::new().when(is_stale).otherwise(Op::put(key, total)))
     };
@@ -109,7 +109,7 @@ pub async fn read_usage(
         let sum = sums.entry((names.map(|(text, is_kept)| kept(text, is_kept)), status)).or_default();
         *sum = sum.saturating_add(String::from_utf8_lossy(value).parse().unwrap_or_default());
     };
-    // `0` is the character after `/`.
+    // The range ends after all keys of the last day, because `0` is the character after `/`.
     let scanned = scan(store, format!("{PREFIX}{}/", request.from), format!("{PREFIX}{}0", request.to), add).await;
     scanned.map_err(|error| Status::unavailable(error.to_string()))?;
     if sums.len() > ROWS_MAX {
