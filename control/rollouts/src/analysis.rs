@@ -21,7 +21,7 @@ use resources::kinds::rollout::Thresholds;
 /// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of
 /// both.
 const STATUS_SHARE_INCREASE: f64 = 0.1;
-/// Fewer active requests are normal at any rate.
+/// The fewest active requests that count as piling up. Fewer are normal at any rate.
 const UNFINISHED_MIN: u64 = 10;
 /// The latency percentile that is compared, besides the mean.
 const TAIL: f64 = 0.95;

@@ -18,7 +18,7 @@ use crate::{CONCURRENT_QUERIES, Rollouts, analysis::CanaryVerdict, is_analyzed, 
 
 /// The leader election lock of the controller.
 const LOCK: &str = "/mesh/rollouts-member";
-/// After this time, another member takes over.
+/// The TTL of the controller's lock. After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
 /// The evaluation interval.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(crate) async fn run(rollouts: Rollouts) {
 struct RolloutController<'a> {
     rollouts: &'a Rollouts,
     tenure: Tenure,
-    /// In seconds of Unix time.
+    /// When this member was elected, in seconds of Unix time.
     elected: u64,
 }
 
@@ -97,7 +97,7 @@ impl RolloutController<'_> {
     }
 }
 
-/// `None` if the state stays. `elected` and `now`: seconds of Unix time.
+/// The next state of a rollout. `None` if its state stays. `elected` and `now` are seconds of Unix time.
 fn next_state(rollout: &RolloutDescription, verdict: CanaryVerdict, elected: u64, now: u64) -> Option<RolloutState> {
     let RolloutDescription { spec, state, .. } = rollout;
     let step = if state.phase == Phase::Pending { Duration::ZERO } else { spec.step_duration(state.weight) };

@@ -67,7 +67,7 @@ impl Rollouts {
 
     /// The status of the rollouts that a request names, as far as they are in `visible` namespaces.
     pub async fn status_of(&self, visible: &Namespaces, request: RolloutsRequest) -> Result<RolloutsResponse, Status> {
-        // Read first, so that the rollouts are at least as new.
+        // The revision is read first, so that the rollouts are at least as new as it.
         let revision = self.config_store.snapshot().map_or(0, |snapshot| snapshot.revision.get());
         let matches = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
         let mut rollouts = self.description.rollouts();
@@ -121,7 +121,7 @@ impl Rollouts {
         seconds: u64,
         now: u64,
     ) -> Result<TrafficResponse, Status> {
-        // Older buckets do not distinguish the reporters' hosts.
+        // The time range is limited, because the history's older buckets do not distinguish the reporters' hosts.
         let seconds = u32::try_from(seconds.min(MINUTES_RETENTION)).unwrap_or(u32::MAX);
         let until = i64::try_from(now).unwrap_or(i64::MAX);
         let request = ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() };

@@ -14,7 +14,8 @@ pub(crate) struct Reporters<'a> {
     namespace: &'a str,
     /// The service accounts of the service's endpoints.
     endpoints: BTreeSet<String>,
-    /// Only an administrator makes a service account a gateway.
+    /// The service accounts of gateways. Their reports are trusted, because only an administrator makes a service
+    /// account a gateway.
     gateways: &'a BTreeSet<String>,
 }
 
@@ -66,7 +67,7 @@ impl<'a> Reporters<'a> {
             let service_accounts: BTreeSet<_> = reports.edges.iter().filter(is_in_scope).map(caller).collect();
             let mut others = reports.clone();
             others.edges.retain(|edge| !is_in_scope(&edge));
-            // Their requests then count as the service's sidecars report them.
+            // Without these callers' own reports, their requests count as the service's sidecars report them.
             others.reporting.retain(|service_account| !service_accounts.contains(service_account));
             others
         };
@@ -92,7 +93,7 @@ impl<'a> Reporters<'a> {
             .edges
             .retain(|edge| !edge.inbound || self.endpoints.contains(&service_account(edge.destination.as_ref())));
         let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
-        // The application itself may deny a request, which is a client error.
+        // A caller with only 4xx responses does not count as served, because the application itself may have denied it.
         let is_served = |edge: &&Edge| {
             edge.traffic.as_ref().is_some_and(|traffic| traffic.succeeded > 0 || traffic.server_errors > 0)
         };
