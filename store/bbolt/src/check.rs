@@ -43,7 +43,7 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
     Ok(summary)
 }
 
-/// Two buckets with the same root page could contain themselves.
+/// Rejects two buckets with the same root page. Such a bucket could contain itself, and a walk would never end.
 fn check_unique<S: Source>(bucket: &Bucket<'_, S>, pages: &mut BTreeSet<u64>) -> Result<(), Error> {
     match bucket.root_page() {
         Some(page) if !pages.insert(page) => Err(corrupt(page, "two buckets have this root page")),

@@ -32,7 +32,7 @@ pub(crate) const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 pub(crate) const META_BYTES: usize = 64;
-/// The checksum covers all bytes before it.
+/// The bytes of a meta page that its checksum covers: all before the checksum.
 const CHECKED_BYTES: usize = META_BYTES - 8;
 
 /// A page's header.

@@ -31,7 +31,7 @@ const SMALL_PAGE_BYTES: u32 = 512;
 /// Parses `bytes` as a file. Then parses them as pages after two valid meta pages; the first two bytes are the root
 /// page and the freelist page.
 pub fn file(bytes: &[u8]) {
-    // Errors are fine.
+    // A parse error is a valid result. The fuzzer looks only for panics and endless loops.
     let _summary = check(bytes);
     let [root, freelist, pages @ ..] = bytes else { return };
     let page_bytes = SMALL_PAGE_BYTES as usize;

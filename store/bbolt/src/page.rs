@@ -34,7 +34,8 @@ pub(crate) struct LeafElement<'a> {
 }
 
 impl Page {
-    /// `number` is the page's number, for errors. For an inline page, it is the page that contains it.
+    /// Parses and validates a page. `number` is the page number for error messages; for an inline page, it is the
+    /// number of the page that contains it.
     pub(crate) fn parse(number: u64, bytes: Vec<u8>) -> Result<Self, Error> {
         let header = Header::decode(&bytes).ok_or_else(|| corrupt(number, "the page is truncated"))?;
         let kind = match header.kind {

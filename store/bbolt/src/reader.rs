@@ -231,7 +231,7 @@ struct PagePosition {
 /// A key with its value or bucket.
 #[derive(Debug)]
 pub struct Entry<'a, 'db, S> {
-    /// Never empty, and greater than the key before it.
+    /// The key. It is never empty, and is greater than the key before it.
     pub key: &'a [u8],
     /// The value or bucket.
     pub content: Content<'a, 'db, S>,

@@ -17,7 +17,8 @@ use crate::{
 
 /// A bucket with a single page of at most this size is stored inline. Source: bbolt `Bucket.maxInlineBucketSize`.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
-/// A full page uses at least this many bytes for each byte of padding. So a page stops growing at 256 KiB.
+/// A page counts as full once it uses this many bytes for each byte of padding. With this ratio, a page stops growing
+/// at 256 KiB.
 const USED_BYTES_PER_PADDING: usize = 64;
 
 /// Appends pages to the file.
@@ -61,7 +62,7 @@ pub(crate) enum LeafFlags {
 /// The tree of a bucket that is being written.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    /// Leaves first, then the branches above them. Never empty.
+    /// The levels of the tree: the leaves first, then the branches above them. Never empty.
     levels: Vec<Level>,
     last: Vec<u8>,
 }
@@ -162,7 +163,8 @@ impl Level {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
     }
 
-    /// A branch takes at least two elements, whatever their size. Otherwise the tree would never get a root.
+    /// Whether an element of `bytes` bytes goes into this page. A branch takes at least two elements of any size, or
+    /// the levels would never narrow to one root.
     fn fits(&self, bytes: usize) -> bool {
         let least = if self.kind == BRANCH { 2 } else { 1 };
         let used = self.bytes();
