@@ -39,7 +39,7 @@ use crate::{
 /// The writer of a store. There is one for each engine.
 #[derive(Debug)]
 pub struct Store {
-    /// The same state as in `current`.
+    /// The state that `current` points to.
     shared: Arc<StoreState>,
     current: CurrentState,
     hub: WatchHub,
@@ -97,7 +97,7 @@ impl Store {
         self.written_bytes
     }
 
-    /// `account`: the service account whose limits apply, if the command is an application's.
+    /// Runs a command. `account` is the service account whose limits apply, if the command is an application's.
     fn run(
         &mut self,
         batch: &mut Batch,
@@ -131,7 +131,8 @@ impl Store {
             self.shared.alarms.write().clone_from(&self.alarms);
             self.shared.lease_cleanups.send_replace(self.lease_cleanups.clone());
         }
-        // Published before the revision: a reader that sees new keys must also see the permissions for them.
+        // The permissions are published before the revision, because a reader that sees new keys must also see the
+        // permissions for them.
         if !Arc::ptr_eq(&self.auth, &self.shared.auth.load()) {
             self.shared.auth.store(Arc::clone(&self.auth));
             self.shared.auth_changes.send_replace(());

@@ -182,7 +182,7 @@ impl Write for Vec<u8> {
         self.varint(((value << 1) ^ (value >> 63)).cast_unsigned());
     }
 
-    /// For numbers that are usually large.
+    /// Appends a number at a fixed width. It suits numbers that are usually too large to gain from a varint.
     fn fixed(&mut self, value: i64) {
         self.extend(value.to_be_bytes());
     }

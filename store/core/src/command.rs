@@ -167,9 +167,9 @@ pub enum CompareResult {
 pub enum CompareTarget {
     /// How often the key was written since it was created.
     Version(i64),
-    /// The revision that created it.
+    /// The revision that created the key.
     CreateRevision(i64),
-    /// The revision that wrote it last.
+    /// The revision that last wrote the key.
     ModRevision(i64),
     /// The value.
     Value(Bytes),
@@ -180,7 +180,8 @@ pub enum CompareTarget {
 /// Discards history below a revision. Source: etcd v3 `CompactionRequest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compact {
-    /// The oldest revision that stays readable. Not a [`Revision`], because etcd accepts 0 once.
+    /// The oldest revision that stays readable. It is not a [`Revision`], because etcd accepts 0 for the first
+    /// compaction.
     pub revision: i64,
 }
 
@@ -280,11 +281,11 @@ pub enum OrderBy {
     /// The key, as bytes.
     #[default]
     Key,
-    /// How often it was written since it was created.
+    /// How often the key was written since it was created.
     Version,
-    /// The revision that created it.
+    /// The revision that created the key.
     CreateRevision,
-    /// The revision that wrote it last.
+    /// The revision that last wrote the key.
     ModRevision,
     /// The value, as bytes.
     Value,

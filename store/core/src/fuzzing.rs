@@ -16,7 +16,7 @@ use crate::{
     validate,
 };
 
-/// Steps without a command.
+/// The first bytes of the fuzz steps that carry no command.
 const REOPEN: u8 = 0;
 const PHYSICAL_COMPACTION: u8 = 1;
 const CLEAN_UP_LEASES: u8 = 2;

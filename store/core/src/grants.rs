@@ -15,8 +15,8 @@ use types::{
 
 use crate::{StoreError, revision_reader::RevisionReader};
 
-/// What a key counts beyond its name and value, so that a grant also bounds the number of small keys.
-/// All members must use the same number, so it must never change.
+/// The bytes that each key counts against a grant in addition to its name and value, so that a grant also bounds the
+/// number of small keys. All members must use the same number, so it must never change.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
 /// What a key counts against a grant, in bytes.
@@ -29,7 +29,7 @@ pub(crate) fn counted_bytes(key: &[u8], value: &[u8]) -> u64 {
 pub struct GrantUsage {
     /// The name of the `StoreGrant`.
     pub name: Arc<str>,
-    /// Its content.
+    /// The grant's prefix, service accounts and limits.
     pub grant: Arc<Grant>,
     /// The live bytes, which `grant.limits.bytes` bounds.
     pub bytes: u64,

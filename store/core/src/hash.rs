@@ -98,7 +98,8 @@ struct HistoryHasher<'a> {
     revision: Revision,
     at: Revision,
     compacted: CompactedRevision,
-    /// A put at or below the compaction counts if it is its key's latest version at this revision.
+    /// The revision that decides which compacted puts are hashed: such a put counts only if it is its key's latest
+    /// version at this revision.
     newest_at: Revision,
     hash: u32,
 }
@@ -113,7 +114,7 @@ struct HistoryWrite {
 
 /// The bytes that a write adds to the hash.
 enum BucketEntry {
-    /// Not read yet, or not hashed.
+    /// The write is not read yet, or adds nothing to the hash.
     Nothing,
     Bytes(Vec<u8>),
     Checksum {
@@ -126,8 +127,8 @@ impl<'a> HistoryHasher<'a> {
     fn start(shared: &'a StoreState, revision: Revision, at: Option<Revision>) -> Result<Self, Failure> {
         let history = shared.engine.cursor(layout::HISTORY)?;
         let keys = shared.engine.cursor(KEYS)?;
-        // Read after the cursors were created: every row that a physical compaction deleted before belongs to a
-        // compacted revision.
+        // The compacted revision is read after the cursors were created. Every row that the cursors lack because of a
+        // physical compaction then belongs to a revision that counts as compacted.
         let compacted = shared.published().compacted;
         let at = at.map_or(Ok(revision), |requested| check_readable(requested, revision, compacted))?;
         // If no key exists at this revision, etcd hashes all versions that are left.

@@ -73,12 +73,14 @@ pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Resul
     if current_revision == at {
         return Ok(Some(count));
     }
-    // Each revision has at least one write.
+    // Each revision has at least one write. With more revisions to undo than keys in the range, a scan of the range is
+    // cheaper.
     if current_revision.get().abs_diff(at.get()) > count {
         return Ok(None);
     }
     let mut history = shared.engine.cursor(HISTORY)?;
-    // Checked after the cursor was created: a physical compaction that deleted any of the rows was published before.
+    // The compaction is checked after the cursor was created. A physical compaction that deleted any of the needed rows
+    // was published before then, so this check sees it.
     if shared.published().compacted.discards(at) {
         return Ok(None);
     }
@@ -128,8 +130,8 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
         if let Some(row) = shared.version(&prefix, newest)? {
             return Ok(Some(response(vec![newest.key_value(key.clone(), Some(row))?])));
         }
-        // The version was superseded and physically compacted in between. This happens once, because the key then has a
-        // newer version.
+        // The row is gone: the version was superseded and physically compacted since the index was read. The retry
+        // finds a newer version, so missing the same version twice is an error.
         if missing.replace(newest) == Some(newest) {
             return Err(missing_version());
         }
@@ -137,7 +139,8 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
 }
 
 fn read_keys(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<RangeOutcome>, StoreError> {
-    // Created while the index is locked, so that no physical compaction can delete a row that the index refers to.
+    // The cursor is created while the index is locked, so that no physical compaction can delete a row that the index
+    // refers to.
     let cursor = |wanted| (wanted > 0).then(|| shared.engine.cursor(KEYS)).transpose();
     let Some((found, cursor)) = IndexedRange::read(shared, range, READ_KEYS_MAX, cursor)? else { return Ok(None) };
     let mut rows = cursor.map(RowReader::new);
@@ -179,7 +182,7 @@ impl IndexedRange {
         if !index_can_serve(&head, range.revision) || wanted > keys_max {
             return Ok(None);
         }
-        // Copied instead of reference-counted: contended reference counts are slower.
+        // The keys are copied, because updating their contended reference counts would be slower.
         let mut prefixes = Vec::new();
         let mut keys = Vec::with_capacity(wanted);
         for Entry { prefix, newest } in head.key_index.from(&start).take(wanted) {

@@ -32,12 +32,12 @@ pub(crate) struct LatestVersion {
 }
 
 impl LatestVersion {
-    /// Its position in history.
+    /// The position of this version in history.
     pub(crate) fn position(self) -> HistoryPosition {
         HistoryPosition { revision: self.mod_revision, sub_revision: self.meta.sub_revision }
     }
 
-    /// Combines it with its row. Without a row, the value is empty.
+    /// Builds the key-value from this version and its row. Without a row, the value is empty.
     pub(crate) fn key_value(self, key: Bytes, row: Option<Bytes>) -> Result<KeyValue, StoreError> {
         let value = row.map_or_else(|| Ok(Bytes::new()), |row| self.meta.value_in(row))?;
         Ok(self.meta.key_value(key, value, self.mod_revision))
@@ -140,7 +140,7 @@ impl KeyIndex {
             _ if from >= to => 0,
             Some([_]) => to.key - from.key,
             Some([first, between @ .., _]) => first.value.len() - from.key + keys(between) + to.key,
-            // Up to the end of the last block.
+            // The range extends to the end of the last block.
             Some([]) | None => keys(&blocks[from.block..]) - from.key,
         }
     }

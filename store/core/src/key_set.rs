@@ -22,7 +22,7 @@ pub(crate) struct Interval {
 /// The end of an interval. `Open` is the greatest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum End {
-    /// Before this key.
+    /// The interval ends before this key.
     Before(Bytes),
     /// No end.
     Open,

@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_secs(3);
 /// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease was renewed for its full TTL, which is this.
+    /// The lease was renewed. The variant holds its full TTL.
     Renewed(Duration),
     /// The lease does not exist, or is being revoked.
     NotFound,
@@ -69,9 +69,9 @@ struct Deadline {
 enum PersistedTtl {
     /// The full TTL.
     Full,
-    /// Possibly less than the full TTL.
+    /// The log may have a checkpoint with less than the full TTL.
     Less,
-    /// A proposal that stores it is in flight.
+    /// A proposal that checkpoints the remaining TTL is in flight.
     Proposed,
 }
 
@@ -122,7 +122,8 @@ impl Lessor {
         }
     }
 
-    /// The leases that cannot be renewed before the log has their full TTL again.
+    /// Selects the leases that may have a shorter remaining TTL checkpointed in the log. They cannot be renewed until
+    /// the log has their full TTL again.
     pub fn persisted(&self, leases: impl IntoIterator<Item = LeaseId>) -> Vec<LeaseId> {
         let Some(deadlines) = &self.leading else { return Vec::new() };
         let is_persisted =
@@ -188,14 +189,14 @@ impl Lessor {
             let left = deadline.at.saturating_sub(now);
             let checkpoint_at = (left > interval).then(|| after(now, interval));
             deadlines.set(id, Deadline { checkpoint_at, persisted: PersistedTtl::Proposed, ..deadline });
-            // Rounded up to whole seconds.
+            // The remaining TTL is rounded up to whole seconds, so that the lease never expires early.
             remaining.push((id, Some(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))));
         }
         remaining
     }
 
-    /// Reports that a proposal of checkpoints has completed, successfully or not. It can no longer be applied after a
-    /// later one.
+    /// Reports that a proposal of checkpoints has completed, successfully or not. From now on, that proposal cannot be
+    /// applied after a later one.
     pub fn proposed(&mut self, leases: impl IntoIterator<Item = LeaseId>) {
         for id in leases {
             if let Some(deadline) = self.deadline(id)

@@ -41,7 +41,7 @@ pub struct Limits {
     pub sorted_bytes_max: usize,
     /// Rows of history that a physical compaction visits before it pauses. Default 1024.
     pub compaction_batch_limit: usize,
-    /// Length of the pause. Default 10 ms.
+    /// How long a physical compaction pauses between two batches. Default 10 ms.
     pub compaction_sleep_interval: Duration,
     /// How long a paginated read can keep its revision from being physically compacted. Default 5 min.
     pub revision_pinned_max: Duration,
@@ -62,7 +62,7 @@ pub enum AutoCompaction {
 /// The size of a queue of revisions. It is full when either limit is reached.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueLimits {
-    /// Revisions.
+    /// The maximum number of revisions.
     pub revisions: usize,
     /// Size of keys and values. A single revision may exceed it.
     pub bytes: usize,

@@ -26,13 +26,13 @@ use crate::{
 #[derive(Debug)]
 pub struct PagedRange {
     pinned: Arc<PinnedRevision>,
-    /// In key order, reduced to the keys that are still unread.
+    /// The range to read. For a read in key order, it shrinks to the keys that are still unread.
     range: Range,
     /// How many more keys the limit allows.
     left: usize,
-    /// For other orders: keys that were selected but not returned yet.
+    /// The keys that were selected but not returned yet. Used only if the read is not in key order.
     sorted: vec::IntoIter<KeyValue>,
-    /// For other orders: the last selected key.
+    /// The last selected key. Used only if the read is not in key order.
     last: Option<KeyValue>,
     /// There are keys that no scan has selected.
     has_rest: bool,
@@ -115,7 +115,7 @@ impl PagedRange {
             Ok(Break(()))
         })?;
         let selected = selector.finish();
-        // The first unread key was counted, and will be counted again.
+        // The next page's scan counts the first unread key again, so that key is subtracted here.
         self.count += selected.count - u64::from(rest.is_some());
         self.has_rest = rest.is_some();
         if let Some(rest) = rest {

@@ -33,7 +33,7 @@ impl View {
         let at = at.unwrap_or(revision);
         let pin_id = shared.pinned_revisions.pin(at);
         let pinned = PinnedRevision { shared, revision, at, pin_id };
-        // Checked after pinning, because a physical compaction may have started before.
+        // The revision is checked after it was pinned, because a physical compaction may have started before the pin.
         check_readable(at, revision, pinned.shared.published().compacted)?;
         Ok(pinned)
     }
@@ -79,7 +79,8 @@ impl PinnedRevision {
     /// Creates a reader. Drop it soon: the engine cannot free any space while it exists.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, Failure> {
         let reader = self.shared.reader()?;
-        // Checked after the reader was created, so that no later physical compaction matters.
+        // The pin is checked after the reader was created, because a later physical compaction cannot take rows from
+        // the reader.
         if !self.shared.pinned_revisions.has(self.pin_id) {
             check_readable(self.at, self.revision, self.shared.published().compacted)?;
         }

@@ -24,7 +24,7 @@ pub(crate) struct PinnedRevisions {
 #[derive(Debug, Default)]
 struct Pins {
     created: u64,
-    /// By id, and therefore by age.
+    /// The pinned revisions with their start times. They are ordered by id, and therefore by age.
     pins: BTreeMap<u64, (Revision, Instant)>,
 }
 

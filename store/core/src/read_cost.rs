@@ -23,14 +23,14 @@ const ROWS_PER_SEEK: u64 = 16;
 /// The work of a command, with both branches of each transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadCost {
-    /// Its puts and deletes.
+    /// The number of the command's puts and deletes.
     pub writes: u64,
-    /// The size of the keys that it reads, compares or deletes. It is the same on all members.
+    /// The size of the keys that the command reads, compares or deletes. It is the same on all members.
     pub read_bytes: u64,
-    /// The size of the keys that it writes again with their old value.
+    /// The size of the keys that the command writes again with their old value.
     pub rewritten_bytes: u64,
-    /// The rows that it visits, including old versions and tombstones. Members differ, because each deletes compacted
-    /// rows by itself.
+    /// The rows that the command visits, including old versions and tombstones. The number differs between members,
+    /// because each deletes compacted rows at its own pace.
     pub rows: u64,
 }
 
@@ -107,7 +107,8 @@ impl Meter<'_, '_> {
 
     fn read(&mut self, keys: &KeyRange, revision: Option<Revision>) -> Result<(), Failure> {
         self.application.access().read(keys)?;
-        // A future revision may exist by the time that the command is applied. A compacted revision is never read.
+        // A read of a future revision is measured at the latest one, because that revision may exist when the command
+        // is applied. A read of a compacted revision is rejected, so it costs nothing.
         let revision = revision.filter(|revision| *revision <= self.reader.revision());
         let Ok(revision) = self.reader.at(revision) else { return Ok(()) };
         let written = self.written.iter().filter(|(key, _)| keys.contains(key));

@@ -55,25 +55,25 @@ impl std::fmt::Debug for KeyValue {
 /// The response to a [`Command`](crate::Command), of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandResponse {
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeResponse),
-    /// To a transaction.
+    /// The response to a transaction.
     Txn(TxnResponse),
-    /// To a compaction.
+    /// The response to a compaction.
     Compact(CompactResponse),
-    /// To a grant.
+    /// The response to a lease grant.
     LeaseGrant(LeaseGrantResponse),
-    /// To a revoke.
+    /// The response to a lease revocation.
     LeaseRevoke(LeaseRevokeResponse),
-    /// To a checkpoint.
+    /// The response to a lease checkpoint.
     LeaseCheckpoint(LeaseCheckpointResponse),
-    /// To an alarm activated or deactivated.
+    /// The response to the activation or deactivation of an alarm.
     Alarm(AlarmResponse),
-    /// To one batch of a lease cleanup.
+    /// The response to one batch of a lease cleanup.
     LeaseCleanup(LeaseCleanupResponse),
-    /// To a change of users and roles, or a login.
+    /// The response to a change of users and roles, or to a login.
     Auth(AuthResponse),
 }
 
@@ -111,13 +111,13 @@ pub struct TxnResponse {
 /// The response to one [`Op`](crate::Op), of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResponse {
-    /// To a read.
+    /// The response to a read.
     Range(RangeResponse),
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeResponse),
-    /// To a nested transaction.
+    /// The response to a nested transaction.
     Txn(TxnResponse),
 }
 

@@ -143,7 +143,8 @@ impl StoreState {
         create_cursor: fn(&Engine, Keyspace) -> Result<Cursor<'_>, EngineError>,
     ) -> Result<RevisionReader<'_>, StoreError> {
         let published = self.published();
-        // Read before the cursor is created: once a cleanup is removed from the list, its tombstones are on the engine.
+        // The pending cleanups are read before the cursor is created. A cleanup that has left the list has its
+        // tombstones on the engine, so the cursor sees them.
         let lease_cleanups = self.lease_cleanups.borrow().clone();
         let cursor = create_cursor(&self.engine, layout::KEYS)?;
         let compacted = self.published().compacted;

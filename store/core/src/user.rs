@@ -9,9 +9,9 @@ pub const ROOT: &str = "root";
 /// A user. Source: etcd `authpb.User`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Unique and not empty.
+    /// The user's name, which is unique and not empty.
     pub name: String,
-    /// Empty if the user has no password.
+    /// The hash of the password. Empty if the user has no password.
     pub password_hash: PasswordHash,
     /// Names of the user's roles, sorted and unique. The role `root` need not exist.
     pub roles: Vec<String>,
@@ -51,9 +51,9 @@ impl PasswordHash {
 /// A named list of permissions. Source: etcd `authpb.Role`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
-    /// Unique and not empty.
+    /// The role's name, which is unique and not empty.
     pub name: String,
-    /// Sorted by range, at most one for each range.
+    /// The role's permissions, sorted by range. Each range has at most one.
     pub permissions: Vec<Permission>,
 }
 
@@ -83,7 +83,7 @@ pub enum PermissionKind {
     Read,
     /// Permission to write and delete.
     Write,
-    /// Both.
+    /// Permission to read, write and delete.
     ReadWrite,
 }
 

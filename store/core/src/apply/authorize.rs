@@ -26,7 +26,8 @@ impl Store {
             Some(_) => Err(Rejection::LeaseNotFound(id).into()),
         };
         if let (Some(account), Command::Txn(_)) = (principal.service_account(), command) {
-            // The number of rows differs between members, so only the proposing member has bounded it.
+            // Apply sets no limit on the rows that a transaction visits, because members differ in their number of
+            // rows. The proposing member has checked that limit.
             ReadCost::of(command, self.auth.application(account)?, self.reader(self.revision)?, u64::MAX)?;
         }
         match command {
@@ -38,7 +39,7 @@ impl Store {
                 revoke.ids.iter().try_for_each(|&id| access.lease(id, &within))
             }
             Command::LeaseGrant(_) => Ok(self.auth.require_user(principal)?),
-            // The password of a login is already verified, and the login has no principal yet.
+            // A login needs no permission: its password was verified before the proposal, and it has no principal yet.
             Command::Auth(AuthCommand::Authenticate { .. }) => Ok(()),
             Command::Auth(_)
             | Command::Compact(_)

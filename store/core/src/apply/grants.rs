@@ -13,7 +13,8 @@ pub(super) struct GrantLedger {
     pub(super) grants: Vec<GrantUsage>,
     /// The number of leases of each service account.
     pub(super) leases: BTreeMap<Arc<str>, u32>,
-    /// The current command has changed a grant, or has hidden keys without visiting them.
+    /// Whether the grants must be read again, because the current command has changed a grant, or has revoked a lease
+    /// without visiting its keys.
     is_stale: bool,
     /// Whether readers have the current `grants`.
     pub(super) is_published: bool,

@@ -36,7 +36,7 @@ pub(super) struct Version {
 /// Changes on top of the engine and the published leases.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    /// In write order.
+    /// The versions that the batch wrote, in write order.
     written: Vec<Version>,
     /// The index in `written` of each key's last version, by the prefix of its rows.
     last: HashMap<Bytes, usize>,
@@ -109,7 +109,7 @@ impl Overlay {
         stale
     }
 
-    /// A lease. `before` finds the one before the batch.
+    /// Looks up a lease as the batch has left it. `before` finds the lease as it was before the batch.
     pub(super) fn lease(&self, id: LeaseId, before: impl FnOnce() -> Option<Lease>) -> Option<Lease> {
         self.leases.get(&id).cloned().unwrap_or_else(before)
     }

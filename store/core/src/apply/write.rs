@@ -37,7 +37,7 @@ pub(super) struct RevisionWriter<'a> {
 pub(super) struct CurrentVersion {
     pub(super) meta: Meta,
     pub(super) mod_revision: Revision,
-    /// `None` if it was not requested.
+    /// The key's value. `None` if it was not requested.
     pub(super) value: Option<Bytes>,
 }
 
@@ -227,7 +227,8 @@ impl<'a> RevisionWriter<'a> {
     fn delete_one(&mut self, key: &Bytes, current: CurrentVersion) -> Option<KeyValue> {
         self.attach(key, current.meta.lease, None);
         if self.store.ledger.counts(key) {
-            // The deleted value is now history, which an application cannot compact by itself.
+            // The deleted value stays in the history, which an application cannot compact. Counting its bytes makes the
+            // member compact sooner.
             self.store.written_bytes += current.value.as_ref().map_or(0, Bytes::len) as u64;
         }
         self.store.ledger.record(key, current.value.as_deref(), None);

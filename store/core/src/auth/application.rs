@@ -13,7 +13,8 @@ use crate::{GrantUsage, key_set::KeySet};
 /// A service account with at least one grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Application {
-    /// The sums over its grants. A grant adds writes and leases only for its writers.
+    /// The limits of the service account, summed over its grants. A grant adds writes and leases only for the service
+    /// accounts that may write.
     pub limits: GrantLimits,
     keys: Grants,
 }

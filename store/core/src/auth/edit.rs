@@ -183,7 +183,7 @@ impl AuthApplier<'_> {
         Ok(())
     }
 
-    /// Changes nothing. Checks that the user is still the one whose password was checked.
+    /// Applies a login, which changes no state. It checks that the user is still the one whose password was verified.
     fn authenticate(&self, name: &str, checked_at: u64) -> Result {
         if !self.auth.enabled {
             return Err(AuthRejection::NotEnabled);

@@ -20,7 +20,8 @@ pub struct Auth {
     pub(super) revision: u64,
     pub(super) user_entries: BTreeMap<String, Arc<UserEntry>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
-    /// By `NAMESPACE/NAME`. They follow from keys of the store, so they have no rows of their own.
+    /// The service accounts that have a `StoreGrant`, by `NAMESPACE/NAME`. They are derived from keys of the store, so
+    /// they have no rows of their own.
     applications: Arc<BTreeMap<String, Application>>,
     /// The store's revision at which `applications` were last replaced. The auth revision does not count those changes,
     /// because each of them would invalidate all JWTs.

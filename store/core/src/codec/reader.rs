@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
         Ok(self.all.slice_ref(bytes))
     }
 
-    /// Each item takes at least one byte, so an invalid length does not allocate memory.
+    /// Decodes a list. Each item takes at least one byte of input, so a corrupt length cannot cause a large allocation.
     pub(super) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let len = self.varint()?;
         if len > self.rest.len() as u64 {

@@ -8,9 +8,9 @@ pub enum GrantExceeded {
     /// The live keys with the prefix would be too large.
     #[error("the keys of StoreGrant {grant} would exceed {max} bytes: delete keys, or raise its spec.limits.bytes")]
     Bytes {
-        /// The grant's name.
+        /// The name of the `StoreGrant`.
         grant: Arc<str>,
-        /// Its limit.
+        /// The grant's limit, in bytes.
         max: u64,
     },
     /// The service account has this many leases already.
@@ -27,7 +27,7 @@ pub enum GrantExceeded {
         "this service account has {0} watches or streams: cancel one, or raise spec.limits.watches of its StoreGrant"
     )]
     Watches(u32),
-    /// See [`ReadCost`](crate::ReadCost).
+    /// A transaction reads too many bytes or rows: see [`ReadCost`](crate::ReadCost).
     #[error("the transaction reads too much for an application: split it, or read outside of a transaction")]
     TxnReads,
     /// The service account's clients leave too many responses unread, or have too many streams with large responses.

@@ -73,7 +73,7 @@ fn bucket_key(out: &mut Vec<u8>, position: HistoryPosition) {
     out.extend(u64::from(position.sub_revision).to_be_bytes());
 }
 
-/// Zero is omitted.
+/// Appends an integer field, unless it is zero, as protobuf does.
 fn number(out: &mut Vec<u8>, field: u8, value: i64) {
     const VARINT: u8 = 0;
     if value != 0 {
@@ -82,7 +82,7 @@ fn number(out: &mut Vec<u8>, field: u8, value: i64) {
     }
 }
 
-/// Empty bytes are omitted.
+/// Appends a bytes field, unless it is empty, as protobuf does.
 fn bytes(out: &mut Vec<u8>, field: u8, value: &[u8]) {
     const LENGTH_DELIMITED: u8 = 2;
     if !value.is_empty() {

@@ -36,12 +36,13 @@ pub(crate) struct KeySelector<'a> {
     range: &'a Range,
     keys_max: usize,
     bytes_max: usize,
-    /// For other orders: select only keys after this one.
+    /// Only keys that sort after this one are selected. Used only if the read is not in key order.
     after: Option<&'a KeyValue>,
     kept: Vec<KeyValue>,
     kept_bytes: usize,
     unsorted_bytes: usize,
-    /// For other orders: keys after this one were dropped, so they need not be collected.
+    /// Keys that sort after this one were already dropped, so later ones need not be collected. Used only if the read
+    /// is not in key order.
     last: Option<KeyValue>,
     count: u64,
     matched: u64,

@@ -21,7 +21,7 @@ pub struct Export<'a, R> {
 }
 
 impl<'a, R: Read> Export<'a, R> {
-    /// `from` is a snapshot of an engine with the store's keyspaces.
+    /// Starts an export. `from` is a snapshot of an engine with the store's keyspaces.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails or has invalid data; [`StoreError::LeaseCleanupPending`] while history is

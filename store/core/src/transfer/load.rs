@@ -78,7 +78,7 @@ pub struct Loader<'a> {
 #[derive(Clone, Copy, Debug)]
 struct LatestVersion {
     revision: Revision,
-    /// `None` if the key is deleted.
+    /// The metadata of the latest put. `None` if the key is deleted.
     put: Option<Meta>,
 }
 
@@ -172,7 +172,7 @@ impl<'a> Loader<'a> {
         position: HistoryPosition,
         put: Option<Meta>,
     ) -> Result<Option<LatestVersion>, LoadError> {
-        // The first write of a revision creates a key, so there is no earlier version.
+        // If the first write of a revision creates its key, there is no earlier version to look up.
         if position.sub_revision == 0 && put.is_some_and(|meta| meta.version == 1) {
             return Ok(None);
         }

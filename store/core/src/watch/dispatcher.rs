@@ -29,7 +29,7 @@ pub(crate) struct DispatchQueue {
     limits: QueueLimits,
     /// Wakes the dispatcher. `None` while shutting down.
     wake_up: Option<mpsc::Sender<()>>,
-    /// `None` in a simulation.
+    /// The dispatcher's thread. `None` in a simulation, where the dispatcher is a task.
     dispatcher: Option<JoinHandle<()>>,
 }
 
@@ -86,9 +86,10 @@ impl DispatchQueue {
         self.wake();
     }
 
-    /// Does nothing if the dispatcher is already being woken.
+    /// Wakes the dispatcher, unless a wake-up is already pending.
     fn wake(&self) {
-        // Otherwise all watches would hang. A panic of the writer stops the member.
+        // Without the dispatcher, all watches would hang. This assertion panics the writer instead, which stops the
+        // member.
         assert!(!self.dispatcher.as_ref().is_some_and(JoinHandle::is_finished), "the watch dispatcher has panicked");
         if let Some(wake_up) = &self.wake_up {
             wake_up.try_send(()).ok();

@@ -60,9 +60,9 @@ impl Change {
 #[derive(Clone, Copy, Debug)]
 enum Superseded {
     Nothing,
-    /// At this revision.
+    /// The previous key-value was written at this revision.
     At(Revision),
-    /// It is the key's latest version before the change.
+    /// The previous key-value is the key's latest version before the change.
     Newest,
 }
 
@@ -113,7 +113,8 @@ impl Event {
         let key = self.change.key();
         let is_compacted = shared.published().compacted.0 >= self.change.revision().get();
         let read = match self.superseded {
-            // etcd reads it at the previous revision, which fails if this revision is compacted.
+            // etcd reads the previous key-value at the revision before the event. That read fails once the store is
+            // compacted up to the event's revision.
             _ if is_compacted => None,
             Superseded::Nothing => None,
             Superseded::At(revision) => layout::version(&shared.engine, key, revision)?,

@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// The events of consecutive revisions.
 pub(super) struct Chunk {
-    /// Revisions with at least one matching event. They have no other events.
+    /// The revisions with at least one matching event. Events that do not match are left out.
     pub(super) revisions: Vec<Arc<RevisionEvents>>,
     /// The last revision that was read.
     pub(super) through: Revision,
@@ -92,7 +92,8 @@ pub(super) fn lease_delete_events(
         cursor.next();
     }
     cursor.status()?;
-    // Keys without a tombstone are still attached to the lease. The lease id cannot have been granted again.
+    // While the cleanup is pending, the keys without a tombstone are still attached to the lease. All attached keys
+    // belong to the revoked lease, because its id cannot be granted again until then.
     if layout::lease_cleanups(&snapshot)?.iter().any(|cleanup| cleanup.revision == revision) {
         let keys = layout::attached(&snapshot, lease)?;
         events.extend(keys.into_iter().map(|key| Event::superseding_newest(Change::Delete { key, revision })));

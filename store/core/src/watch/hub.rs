@@ -100,7 +100,8 @@ pub struct WatchStats {
 /// The revisions at which a new watcher starts.
 pub(super) struct StartRevisions {
     pub(super) published: Revision,
-    /// Later revisions will be queued or marked as missed.
+    /// The last revision that the hub has dispatched. Later revisions will be queued for the stream, or marked as
+    /// missed.
     pub(super) dispatched: Revision,
 }
 
@@ -301,7 +302,8 @@ impl WatchHub {
     pub(super) fn dispatched(&self, revision: Revision) -> impl Future<Output = ()> + Send + 'static {
         let mut dispatched = self.core.dispatched.subscribe();
         async move {
-            // The hub was dropped. The stream finds its queue closed.
+            // An error means that the hub was dropped. It needs no handling, because the stream then finds its queue
+            // closed.
             let _is_dropped = dispatched.wait_for(|&dispatched| dispatched >= revision).await.is_err();
         }
     }

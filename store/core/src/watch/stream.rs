@@ -44,9 +44,9 @@ pub struct WatchStream {
     ready: VecDeque<WatchResponse>,
     /// The published revision when progress was requested.
     progress_requested: Option<Revision>,
-    /// See [`WatchStream::share_history_reads`].
+    /// The permits for reading history, which several streams share: see [`WatchStream::share_history_reads`].
     history_reads: Option<Arc<Semaphore>>,
-    /// Held while `ready` has events from history.
+    /// The permit of `history_reads`, which the stream holds while `ready` has events from history.
     history_read: Option<OwnedSemaphorePermit>,
 }
 
