@@ -60,7 +60,7 @@ impl Drop for OwnedDir {
         if let Err(error) = fs::remove_dir_all(&self.0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            // The next start deletes it.
+            // A warning is enough, because the next start deletes the directory.
             warn!(path = %self.0.display(), %error, "cannot remove a checkpoint directory");
         }
     }
@@ -111,7 +111,7 @@ impl Checkpoint {
         }
     }
 
-    /// Reads the whole checkpoint the first time.
+    /// The content of the checksums file. The first call reads the whole checkpoint to compute it.
     fn checksums(&self) -> Result<Bytes, EngineError> {
         let mut checksums = self.checksums.lock();
         if let Some(checksums) = &*checksums {

@@ -5,11 +5,11 @@ use tokio::task::{JoinError, spawn_blocking};
 /// How blocking work and background loops run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExecutionMode {
-    /// On their own threads, so that they do not block async tasks.
+    /// The work runs on threads of its own, so that it does not block async tasks.
     #[default]
     Threads,
-    /// On the caller's thread. A simulation runs whole clusters on one thread to be deterministic, and its engine never
-    /// blocks.
+    /// The work runs on the caller's thread. A simulation runs whole clusters on one thread to be deterministic, and
+    /// its engine never blocks.
     SingleThread,
 }
 

@@ -66,7 +66,7 @@ impl IncomingCheckpoint {
             CheckpointTarget::Directory(dir) => fs::metadata(dir.join(&file.name)).map_or(0, |metadata| metadata.len()),
             CheckpointTarget::Memory(files) => files.lock().get(&file.name).map_or(0, |bytes| bytes.len() as u64),
         };
-        // A longer file belongs to another checkpoint.
+        // A file that is longer than announced belongs to another checkpoint, so its transfer starts again.
         if received_bytes > file.bytes { 0 } else { received_bytes }
     }
 

@@ -172,7 +172,7 @@ struct SegmentUsage {
 struct Writer {
     dir: PathBuf,
     segment_bytes: u64,
-    /// Sorted by number. Frames are appended to the last one.
+    /// The segments, sorted by number. Frames are appended to the last one.
     segments: VecDeque<SegmentUsage>,
     /// The offset of the next frame, and its sequence number.
     at: u64,

@@ -67,9 +67,9 @@ impl Keyspace {
 /// What a batch survives once `write` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// A crash of the process.
+    /// The batch survives a crash of the process, but not a power loss.
     Buffered,
-    /// Power loss.
+    /// The batch also survives a power loss.
     Synced,
 }
 

@@ -18,7 +18,8 @@ use crate::{Batch, Durability, EngineError, Keyspace, batch::Write};
 
 pub(crate) type Keys = BTreeMap<Bytes, Bytes>;
 
-/// The maps are copy-on-write: cursors and snapshots keep those of their creation.
+/// An engine in memory. Its maps are copy-on-write, so a cursor or a snapshot keeps the content that it was created
+/// with.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
     keyspaces: Arc<RwLock<BTreeMap<Keyspace, Arc<Keys>>>>,

@@ -50,7 +50,7 @@ pub(crate) type RocksCursor<'engine> = DBRawIteratorWithThreadMode<'engine, DB>;
 pub(crate) struct Rocks(Arc<OpenDatabase>);
 
 struct OpenDatabase {
-    /// Declared before `dir`, so that it is closed before its files are deleted.
+    /// This field is declared before `dir`, so that the database is closed before its files are deleted.
     db: DB,
     dir: DatabaseDir,
 }
@@ -66,7 +66,7 @@ impl Drop for DatabaseDir {
         if *self.is_replaced.get_mut()
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            // The next start deletes it.
+            // A warning is enough, because the next start deletes the directory.
             warn!(path = %self.path.display(), %error, "cannot remove a replaced database");
         }
     }
@@ -171,7 +171,7 @@ impl Rocks {
         let mut bytes = 0;
         for keyspace in keyspaces {
             let column_family = self.column_family(*keyspace)?;
-            // RocksDB's estimate of live data ignores overwritten rows on other levels.
+            // These sizes replace RocksDB's own estimate of live data, which ignores overwritten rows on other levels.
             for property in [LIVE_SST_FILES_SIZE, CUR_SIZE_ALL_MEM_TABLES] {
                 let value = self.0.db.property_int_value_cf(column_family, property).map_err(rocksdb_error)?;
                 bytes += value.unwrap_or(0);
@@ -221,7 +221,8 @@ impl RocksSnapshot<'_> {
         Ok(value.map(Bytes::from))
     }
 
-    /// Does not fill the cache: a scan of a whole keyspace would evict what others read.
+    /// Creates a cursor that does not fill the block cache, because a scan of a whole keyspace would evict the blocks
+    /// of other reads.
     pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
@@ -281,7 +282,7 @@ fn column_family_options(options: &Options, cache: &Cache) -> rocksdb::Options {
     column_family.set_block_based_table_factory(&blocks);
     column_family.set_write_buffer_size(options.write_buffer_bytes / MEMTABLES_PER_FILE as usize);
     column_family.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FILE);
-    // New writes go to as many memtables again while a flush merges the full ones.
+    // With twice as many memtables as one flush merges, new writes have space while that flush runs.
     column_family.set_max_write_buffer_number(2 * MEMTABLES_PER_FILE);
     column_family.set_compression_type(DBCompressionType::Lz4);
     column_family.set_bottommost_compression_type(DBCompressionType::Zstd);

@@ -143,7 +143,7 @@ pub(super) fn encode(
     Ok(offsets)
 }
 
-/// Returns where the bytes start.
+/// Appends a length and then the bytes. Returns the offset at which the bytes start.
 fn put_length_prefixed(buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<u64, EngineError> {
     buffer.put_u32_le(u32::try_from(bytes.len()).map_err(|_| too_large())?);
     let at = buffer.len() as u64;

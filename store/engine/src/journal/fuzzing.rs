@@ -6,7 +6,7 @@ use super::*;
 
 const LOG: Keyspace = Keyspace::new("log");
 const META: Keyspace = Keyspace::new("meta");
-/// Small, so that the sample has several segments.
+/// The segment size is small, so that the sample journal has several segments.
 const SEGMENT_BYTES: u64 = 512;
 /// Bytes of one mutation: two for the position, one for the new value.
 const MUTATION_BYTES: usize = 3;

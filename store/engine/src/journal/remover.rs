@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A thread that deletes segments. Dropping this value waits until all queued segments are deleted.
 #[derive(Debug)]
 pub(super) struct SegmentRemover {
-    /// `None` once the thread is signalled to exit.
+    /// The queue of segments to delete. `None` once the thread is signalled to exit.
     queue: Option<SyncSender<Arc<Segment>>>,
     thread: Option<JoinHandle<Result<(), EngineError>>>,
     /// Signals the thread to stop pausing.
@@ -73,7 +73,7 @@ impl SegmentRemover {
 
 impl Drop for SegmentRemover {
     fn drop(&mut self) {
-        // The next start deletes what is left.
+        // An error is ignored, because the next start deletes the segments that are left.
         let _left_behind = self.shut_down().is_err();
     }
 }

@@ -233,7 +233,7 @@ impl FrameReader {
     /// Checks that the bytes after the last complete frame can be the remains of a torn write.
     ///
     /// # Errors
-    /// They cannot: the segment is corrupt.
+    /// The segment is corrupt, because no torn write can have left those bytes.
     pub(super) fn check_torn_write(&self, sequence: u64) -> Result<(), EngineError> {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
         if !self.may_be_torn_write(rest, sequence) {
