@@ -14,13 +14,14 @@ use tonic::body::Body;
 
 use crate::wire::status::server_stopped;
 
-/// How long a response waits for its record. An operator has to get a snapshot also while the cluster has no quorum.
+/// How long a response waits for its audit record to be stored. The wait is bounded, because an operator must be able
+/// to get a snapshot while the cluster has no quorum.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An administrative call that has succeeded.
 #[derive(Debug)]
 pub struct AuditRecord {
-    /// The extensions of its request, which identify the caller.
+    /// The extensions of the call's request, which identify the caller.
     pub request: Extensions,
     /// The user of the store, if the caller has logged in as one.
     pub user: Option<Arc<str>>,
@@ -33,7 +34,7 @@ pub struct AuditRecord {
 pub struct AuditLog(#[debug(skip)] Arc<dyn Fn(AuditRecord) -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl AuditLog {
-    /// `store` has to report its own failures.
+    /// Creates an audit log that passes each record to `store`. That function has to report its own failures.
     pub fn new(store: impl Fn(AuditRecord) -> BoxFuture<'static, ()> + Send + Sync + 'static) -> Self {
         Self(Arc::new(store))
     }

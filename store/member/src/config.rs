@@ -49,7 +49,7 @@ pub struct DnsDiscovery {
 pub struct PeerFiles {
     /// PEM file of the certificate chain, leaf first. Used as server and as client.
     pub cert: PathBuf,
-    /// PEM file of its key.
+    /// PEM file of the certificate's private key.
     pub key: PathBuf,
     /// PEM file of the CAs that issue members' certificates.
     pub trusted_ca: PathBuf,

@@ -71,7 +71,7 @@ pub(crate) struct Core {
     pub(crate) supervisor: Supervisor,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<CallMetrics>,
-    /// Set if the cluster rejects this member's name.
+    /// The error with which the cluster has rejected this member's name, if it has.
     pub(crate) name_rejected: SetOnce<MembershipChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,

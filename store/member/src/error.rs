@@ -22,7 +22,7 @@ pub enum ServerError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// A database in the data directory cannot be opened: it is in use by another process, or corrupt.
@@ -30,7 +30,7 @@ pub enum ServerError {
     Engine {
         /// The directory of the database.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: engine::EngineError,
     },
     /// Tokens cannot be signed or verified as configured.
@@ -90,7 +90,7 @@ pub enum ServerError {
         .path.display()
     )]
     LogMissing {
-        /// Where it should be.
+        /// Where the log should be.
         path: PathBuf,
     },
     /// The log is in another directory than `--wal-dir` says.
@@ -100,9 +100,9 @@ pub enum ServerError {
         .wanted.display()
     )]
     LogElsewhere {
-        /// Where it is.
+        /// Where the log is.
         current: PathBuf,
-        /// Where it should be.
+        /// Where the log should be.
         wanted: PathBuf,
     },
     /// The directory for a new log is not empty.
@@ -123,7 +123,7 @@ pub enum ServerError {
     /// The collector for traces cannot be used.
     #[error("cannot send traces to {address}: {reason}")]
     Traces {
-        /// Its address.
+        /// The collector's address.
         address: String,
         /// The reason.
         reason: String,

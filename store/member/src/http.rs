@@ -39,9 +39,9 @@ const BUNDLE: &str = "/.well-known/spiffe/bundle";
 /// What a listener serves over HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpEndpoints {
-    /// Everything.
+    /// All paths of the HTTP API.
     All {
-        /// With the JSON gateway.
+        /// Whether the JSON gateway is served.
         gateway: bool,
     },
     /// Only health checks and metrics.
@@ -63,7 +63,7 @@ pub struct HttpService {
     core: Arc<Core>,
     gateway: Option<Gateway>,
     access: Arc<HttpAccess>,
-    /// For the trust domain's bundle; `None` without a mesh.
+    /// The CA, which provides the trust domain's bundle. `None` without a mesh.
     issuer: Option<Arc<Issuer>>,
     web_ui: Option<Arc<dyn WebUi>>,
     metrics_collector: Option<MetricsCollector>,
@@ -75,7 +75,8 @@ pub struct HttpService {
 pub struct ReadinessCheck(#[debug(skip)] Arc<dyn Fn() -> Option<&'static str> + Send + Sync>);
 
 impl ReadinessCheck {
-    /// `failure` is called for each request. It returns why the process is not ready.
+    /// Creates a check that calls `failure` for each request. `failure` returns why the process is not ready, if it is
+    /// not.
     pub fn new(failure: impl Fn() -> Option<&'static str> + Send + Sync + 'static) -> Self {
         Self(Arc::new(failure))
     }
@@ -86,7 +87,7 @@ impl ReadinessCheck {
 pub struct MetricsCollector(#[debug(skip)] Arc<dyn Fn(&mut Exposition) + Send + Sync>);
 
 impl MetricsCollector {
-    /// `write` is called for each request.
+    /// Creates a collector that calls `write` for each request to `/metrics`.
     pub fn new(write: impl Fn(&mut Exposition) + Send + Sync + 'static) -> Self {
         Self(Arc::new(write))
     }
@@ -187,7 +188,7 @@ impl HttpService {
         client_cert_auth && request.extensions().get().is_some_and(named)
     }
 
-    /// Public keys only, so any client may read it.
+    /// Serves the trust domain's SPIFFE bundle. It has only public keys, so any client may read it.
     async fn bundle(&self) -> Response<Body> {
         let Some(issuer) = self.issuer.clone() else { return response::not_found() };
         issuer.note_bundle_fetch();

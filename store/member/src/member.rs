@@ -174,10 +174,12 @@ impl Member {
         Ok(member)
     }
 
-    /// A stateless task is restarted. Without any other, the member stops.
+    /// Starts the background tasks. A stateless task is restarted if it fails. The failure of any other task stops the
+    /// member.
     fn start_background_tasks(&self, identity: Identity, compactor: &PhysicalCompactor) {
         let publishing = publish_member::run(Arc::clone(&self.core), identity);
-        // It is the only task that completes.
+        // This task completes, unlike the others. It then stays pending, so that the supervisor does not take its exit
+        // for a failure.
         self.background.spawn("announce-member", publishing.then(|()| pending()));
         self.background.spawn("lease-expiry", expiry::run(Arc::clone(&self.core)));
         self.spawn_restarting("lease-cleanup", key_cleanup::run);
@@ -305,7 +307,7 @@ impl Member {
         let snapshots = self.snapshots.clone();
         let maintenance = MaintenanceService { core: Arc::clone(core), state: self.state.clone(), snapshots };
         let sessions = Sessions { core: Arc::clone(core), kv: kv.clone(), lease: lease.clone() };
-        // A request about a lease has only numbers, so this limit suits every client.
+        // A request about a lease has only numbers, so the small message limit of applications suits every client.
         let lease = LeaseServer::new(lease).max_decoding_message_size(STREAM_REQUEST_BYTES_MAX);
         AccessControl::new(Arc::clone(core), caller_kind)
             .add_service(service)
@@ -362,7 +364,8 @@ impl Member {
         tasks.spawn_restarting("ca-log-time", move || ca_log::keep_time(Arc::clone(&core), ca_log.clone()));
     }
 
-    /// For a task that writes a format outside the log, which earlier releases cannot read.
+    /// Returns a reader of the cluster's version. A task needs it before it writes a format outside the log that
+    /// earlier releases cannot read.
     pub fn version_reader(&self) -> VersionReader {
         let core = Arc::clone(&self.core);
         Arc::new(move || core.version())
@@ -430,7 +433,8 @@ impl Member {
     /// member down then.
     pub async fn fatal(&self) -> ServerError {
         tokio::select! {
-            // Tasks exit when the log has stopped: its error is the cause.
+            // The log's error is polled first. Other tasks exit when the log has stopped, and their failures would hide
+            // the cause.
             biased;
             error = self.core.raft.fatal() => corruption::with_advice(error.into()),
             what = self.core.corruption.found() => ServerError::Corrupt(corruption::recovery_advice(&what)),

@@ -31,7 +31,7 @@ pub enum SnapshotError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// The file is not a snapshot, or is corrupt.
@@ -48,7 +48,7 @@ pub enum SnapshotError {
     Entry {
         /// The bucket of the entry.
         bucket: String,
-        /// What is wrong with it.
+        /// What is wrong with the entry.
         what: &'static str,
     },
     /// A newer version of this binary has written the file.

@@ -165,7 +165,8 @@ impl StateMachine {
     fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, StateMachineError> {
         let is_login = matches!(entry.command, store::Command::Auth(AuthCommand::Authenticate { .. }));
         let token_changes = TokenChange::of(&entry.command, index);
-        // Neither the control plane nor an application compacts, so the member does that for them.
+        // Neither the control plane nor an application compacts its history. The member counts their bytes, so that it
+        // can compact for them.
         let is_of_mesh = entry.principal.is_trusted() || entry.principal.service_account().is_some();
         let written_before = self.store.written_bytes();
         let outcome = self.store.apply(batch, entry).map_err(StateMachineError::new)?;
@@ -240,8 +241,8 @@ impl raft::StateMachine for StateMachine {
         // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at
         // that revision has no revoked token.
         self.token_changes.drain(..).for_each(|token_changes| self.tokens.apply(token_changes));
-        // Held until readers see the batch. So a lease whose revocation is reported is no longer visible to readers,
-        // and a new leader that reads the leases misses no grant.
+        // The lessor's lock is held until readers see the batch. So a lease whose revocation is reported is no longer
+        // visible to readers, and a new leader that reads the leases misses no grant.
         let lessor = Arc::clone(&self.lessor);
         let mut lessor = lessor.lock();
         self.update_lessor(&mut lessor, &results);
@@ -290,7 +291,7 @@ impl raft::StateMachine for StateMachine {
         // The state does not contain tokens, and the skipped entries may have revoked some of them.
         self.token_changes.clear();
         self.tokens.apply(TokenChange::AllRevoked);
-        // Only a follower receives another member's state.
+        // Only a follower receives another member's state, so this member tracks no lease deadlines.
         self.lessor.lock().demote();
         self.store.reopen(self.state.clone()).map_err(StateMachineError::new)?;
         self.ca_log.reopen(self.state.clone()).map_err(StateMachineError::new)?;

@@ -18,7 +18,7 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
-    /// `execution_mode`: threads that hash passwords.
+    /// Creates the authenticator. `execution_mode` decides on which threads passwords are hashed.
     pub(crate) fn new(
         config: &AuthConfig,
         simple: Arc<SimpleTokens>,

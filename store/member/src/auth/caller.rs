@@ -13,7 +13,8 @@ use crate::wire::deadline::Deadline;
 
 /// The headers with the token: of gRPC clients, and of HTTP clients. Source: etcd `rpctypes/metadatafields.go`.
 const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
-/// Set by a gateway that forwards requests. Its certificate is its own, not its user's.
+/// The header that a gRPC gateway sets on the requests that it forwards. The client certificate is then the gateway's,
+/// and does not identify the user.
 const GATEWAY_FIELD: &str = "grpcgateway-accept";
 /// Longest token that is accepted, bytes. A JWT with a 4096-bit RSA signature is shorter.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
@@ -27,7 +28,7 @@ pub(crate) enum Caller {
     Client {
         /// The authenticated user.
         principal: Principal,
-        /// Kept for streams, which authenticate their caller again.
+        /// The client's token or common name. It is kept for streams, which authenticate their caller again.
         credential: Option<Credential>,
         /// When the client stops waiting for this call.
         deadline: Option<Deadline>,
@@ -75,7 +76,7 @@ impl Caller {
         }
     }
 
-    /// For work that continues after the call has ended.
+    /// Removes the deadline, for work that continues after the call has ended.
     pub(crate) fn clear_deadline(&mut self) {
         if let Self::Client { deadline, .. } = self {
             *deadline = None;

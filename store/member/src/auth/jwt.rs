@@ -37,7 +37,7 @@ pub enum KeyError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// The file does not contain the expected key.

@@ -37,9 +37,9 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    /// `cost`: see [`AuthConfig`](crate::AuthConfig).
+    /// `cost` is the bcrypt cost of new hashes: see [`AuthConfig`](crate::AuthConfig).
     pub(crate) fn new(cost: u32, execution_mode: ExecutionMode) -> Self {
-        // Half of the cores, so that authenticated users are served meanwhile.
+        // bcrypt gets only half of the cores, so that a flood of logins leaves the rest to authenticated users.
         let concurrency = thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
         let concurrency = Semaphore::new(concurrency);
         let waiting = Semaphore::new(WAITING_MAX);
@@ -77,7 +77,7 @@ impl Passwords {
     }
 }
 
-/// In etcd's format, so that etcd can read it.
+/// Hashes a password in the bcrypt format that etcd writes, so that etcd can read the hash from a snapshot.
 fn hash(password: &str, cost: u32) -> Result<PasswordHash, Status> {
     let parts = bcrypt::hash_with_result(password, cost).map_err(|error| Status::unknown(error.to_string()))?;
     Ok(PasswordHash::new(parts.format_for_version(Version::TwoA)))
@@ -125,7 +125,8 @@ mod tests {
             spent[round % 2] += started.elapsed();
         }
         let [known, unknown] = spent.map(|spent| spent.as_secs_f64());
-        // A shortcut would differ by a factor of a thousand. The machine may be busy during the test.
+        // Skipping bcrypt for an unknown user would be a thousand times faster. The bounds are wide, because the
+        // machine may be busy.
         assert!((0.3..3.0).contains(&(known / unknown)), "{known} s and {unknown} s");
     }
 

@@ -16,9 +16,9 @@ use crate::{
 /// The configured kind of tokens.
 #[derive(Debug)]
 pub(crate) enum Tokens {
-    /// See [`SimpleTokens`].
+    /// Random strings that the members keep in memory: see [`SimpleTokens`].
     Simple(Arc<SimpleTokens>),
-    /// See [`Jwt`].
+    /// Signed JWTs: see [`Jwt`].
     Jwt(Box<Jwt>),
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum TokenCheck {
 }
 
 impl Tokens {
-    /// `simple`: the simple tokens, updated as the log is applied.
+    /// Creates the configured kind of tokens. `simple` has the simple tokens, which are updated as the log is applied.
     pub(crate) fn new(config: &AuthConfig, simple: Arc<SimpleTokens>) -> Result<Self, KeyError> {
         match &config.tokens {
             TokenConfig::Simple => Ok(Self::Simple(simple)),
@@ -77,7 +77,7 @@ impl Tokens {
             Self::Simple(tokens) => tokens,
             Self::Jwt(jwt) => return jwt.verify(token).map(TokenCheck::Valid).ok_or(AuthRejection::InvalidToken),
         };
-        // Read first, so that a concurrent change of users is noticed.
+        // The auth revision is read before the token is looked up, so that a concurrent change of users is noticed.
         let revision = view.auth_revision();
         match tokens.find(token) {
             simple_tokens::TokenLookup::Valid(name) => Ok(TokenCheck::Valid(Principal::User { name, revision })),

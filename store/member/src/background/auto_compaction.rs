@@ -20,7 +20,7 @@ use crate::{auth::caller::Caller, core::Core};
 const BY_REVISIONS: Duration = Duration::from_mins(5);
 /// Longest interval between two periodic compactions.
 const PERIOD_MAX: Duration = Duration::from_hours(1);
-/// Revisions recorded between two such compactions.
+/// How many times the revision is sampled between two periodic compactions.
 const SAMPLES: u32 = 10;
 
 /// Compacts as configured while this member is the leader.

@@ -17,7 +17,7 @@ use crate::{
     state_machine::command::{ClusterCommand, Proposal},
 };
 
-/// How often the leader checks.
+/// How often the leader checks whether it can raise the cluster's version.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Raises the version while this member is the leader.
@@ -51,7 +51,7 @@ async fn raise(core: &Core, version: Release) {
     let proposal = Proposal::cluster(ClusterCommand::Version(version));
     match timeout(core.request_timeout(), core.raft.propose(proposal.into_bytes())).await {
         Ok(Ok(_)) => info!(%version, "raised the cluster's version, since all members run this release"),
-        // The next tick tries again.
+        // These errors are temporary, and the next tick tries again.
         Ok(Err(
             ProposeError::NoLeader
             | ProposeError::Busy

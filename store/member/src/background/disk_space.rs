@@ -21,7 +21,7 @@ const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
 /// compact its tombstones. So a member does that after its applications' commands have visited this many rows.
 const SCANNED_ROWS_MAX: u64 = 500_000_000;
 
-/// Runs until it is dropped.
+/// Measures the store's space at each tick, and alarms, compacts or reclaims as needed. Runs until it is dropped.
 pub(crate) async fn run(core: Arc<Core>) {
     let space = &core.space;
     let view = &core.view;

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use crate::core::Core;
 
-/// How often the leader checks.
+/// How often the leader checks for learners to promote.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Promotes learners while this member is the leader.

@@ -20,13 +20,14 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
     let mut has_warned = false;
     loop {
-        // The applied state may be older than the last change of this member's record.
+        // The read index comes first, because the applied state may be older than the last change of this member's
+        // record.
         let outcome =
             if core.wait_for_read_index().await.is_ok() { publish(&core, &identity).await } else { Err(None) };
         match outcome {
             Ok(()) => return,
             Err(Some(error @ MembershipChangeError::NameTaken { .. })) => {
-                // Set only here, once.
+                // Setting the error cannot fail, because only this task sets it, and only once.
                 let _set = core.name_rejected.set(error);
                 return;
             }

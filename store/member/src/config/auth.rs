@@ -49,7 +49,7 @@ pub struct JwtConfig {
 }
 
 impl JwtConfig {
-    /// Without keys, and with the default lifetime.
+    /// Creates settings without keys, and with the default lifetime.
     pub fn new(sign_method: SignMethod) -> Self {
         Self { sign_method, public_key: None, private_key: None, ttl: Duration::from_mins(5) }
     }

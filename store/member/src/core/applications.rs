@@ -33,7 +33,7 @@ use crate::{
     wire::status::{auth_rejected, rejected, trailers},
 };
 
-/// The writes of this much time may come at once.
+/// The burst of the write rate limit: a service account may send this much time's worth of writes at once.
 const BURST: Duration = Duration::from_secs(1);
 /// A command counts as one more write for this many bytes that it writes. So the rate also bounds the growth of the
 /// history.
@@ -77,7 +77,7 @@ struct Usage {
     stream_buffer_bytes: Gauge,
     scans: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
-    /// By [`GrantExceeded::limit`].
+    /// The number of rejected requests for each limit, by [`GrantExceeded::limit`].
     rejections: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct Reservation {
 }
 
 impl Gauge {
-    /// `None` if `max` is in use already.
+    /// Reserves `amount`. Returns `None` if `max` is in use already.
     fn reserve(&self, amount: usize, max: usize) -> Option<Reservation> {
         let mut is_reserved = false;
         self.0.send_if_modified(|used| {
@@ -116,7 +116,7 @@ impl Gauge {
             if is_reserved {
                 *used += amount;
             }
-            // No waiter needs to know that more is in use.
+            // The waiters are not notified, because they wait only for the usage to fall.
             false
         });
         is_reserved.then(|| Reservation { gauge: self.clone(), amount })
@@ -140,7 +140,7 @@ impl Drop for Reservation {
     }
 }
 
-/// What a stream holds until its response has ended.
+/// The share of its service account's limits that a stream holds until its response has ended.
 pub(crate) struct CallPermit {
     _stream: Reservation,
     stream_buffer: Option<Reservation>,
@@ -161,7 +161,7 @@ impl Core {
         Ok(ApplicationLimiter { account: Arc::clone(account), limits, usage })
     }
 
-    /// `None` for a caller that grants do not limit.
+    /// The limiter of the caller's service account. `None` for a caller that grants do not limit.
     pub(crate) fn application_of(&self, caller: &Caller) -> Result<Option<ApplicationLimiter>, Status> {
         caller.service_account().map(|account| self.application(account)).transpose()
     }
@@ -173,7 +173,7 @@ impl ApplicationLimiter {
     pub(crate) fn admit_call(&self, path: &str) -> Result<Option<CallPermit>, Status> {
         let stream = match path.rsplit('/').next().unwrap_or_default() {
             "Lock" | "Campaign" | "Observe" => self.reserve_watch()?,
-            // Some clients open a stream for each watch, and for each lease.
+            // Streams count against a limit, because some clients open one for each watch and for each lease.
             "Watch" | "LeaseKeepAlive" => {
                 self.reserve(&self.usage.streams, self.limits.watches.saturating_add(self.limits.leases))?
             }
@@ -221,7 +221,8 @@ impl ApplicationLimiter {
 
     /// Charges a command of `encoded_bytes` to the rate of writes, or rejects it.
     pub(crate) async fn admit_write(&self, core: &Core, command: &Command, encoded_bytes: usize) -> Result<(), Status> {
-        // A command that only deletes has a reserve, so that a client at its limit can still release a lock or a lease.
+        // A command that only deletes gets twice the burst, so that a client at its limit can still release a lock or a
+        // lease.
         let burst = if command_cost::cost(command) == 0 { 2 * BURST } else { BURST };
         // A client that retries in a tight loop is rejected before its command is measured.
         self.charge(0, burst, core.clock.now())?;
@@ -233,11 +234,11 @@ impl ApplicationLimiter {
         Ok(())
     }
 
-    /// A command that costs more than the burst passes, too. The following commands then fail until the average is
-    /// within the rate again.
+    /// Charges `writes` to the rate limit. A command that costs more than the burst passes, too. The following commands
+    /// then fail until the average is within the rate again.
     fn charge(&self, writes: u64, burst: Duration, now: Duration) -> Result<(), Status> {
         let rate = self.limits.writes_per_second;
-        // A service account that may only read has no rate.
+        // A service account that may only read has a write rate of 0, so the division fails and the write is denied.
         let cost = Duration::from_secs(writes)
             .checked_div(rate)
             .ok_or_else(|| auth_rejected(AuthRejection::PermissionDenied))?;

@@ -50,7 +50,7 @@ impl WokenTasks {
 /// The waker of a task that waits for another thread.
 struct BatchedWaker {
     thread: Arc<WokenTasks>,
-    /// Taken by the first wake-up.
+    /// The task's own waker, which the first wake-up takes.
     waker: AtomicWaker,
 }
 
@@ -140,7 +140,7 @@ mod tests {
                     sender.send(number).unwrap();
                 }
             });
-            // A new thread, since the thread-local list stays.
+            // The test needs a thread of its own, because the thread-local list of woken tasks outlives the runtime.
             let waiting = thread::spawn(move || {
                 let runtime = runtime::Builder::new_current_thread().build().unwrap();
                 runtime.block_on(async {

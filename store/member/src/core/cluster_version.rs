@@ -19,7 +19,7 @@ pub(crate) struct MemberRelease {
     pub(crate) name: String,
     /// What the member reported last; `None` if this member has had no contact with it since it started.
     pub(crate) release: Option<Release>,
-    /// It is this member, or it responded to the last ping.
+    /// Whether the member is this one, or responded to the last ping.
     pub(crate) is_connected: bool,
 }
 

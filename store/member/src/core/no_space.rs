@@ -22,8 +22,8 @@ use crate::{
     wire::status::{database_failed, rejected},
 };
 
-/// The file of the data directory that exists if this member's last alarm clears itself. So it also does after a
-/// restart, which a larger disk or quota needs.
+/// A marker file in the data directory, which exists if this member's last NOSPACE alarm clears itself. It is a file so
+/// that the alarm also clears after the restart that a larger disk or quota needs.
 const SELF_CLEARING_FILE: &str = "nospace-clears-itself";
 /// How long another member may take to report its disk space.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -37,7 +37,7 @@ impl Core {
         limits.size(&proposal.encoded()).map_err(|rejection| rejected(&rejection))?;
         let application = self.application_of(caller)?;
         if let Some(application) = &application {
-            // Boxed, so that the future of every other write stays small.
+            // The future is boxed, so that the futures of writes by other callers stay small.
             Box::pin(application.admit_write(self, command, proposal.encoded().len())).await?;
         }
         if caller.is_client() {

@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// Maximum number of keys of a range that is read on a worker thread. It reads only what is in memory, which takes less
-/// time than sending the response.
+/// Maximum number of keys of a range that is read directly on an async worker thread. Such a read uses only memory, and
+/// takes less time than sending the response.
 const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 
 impl Core {

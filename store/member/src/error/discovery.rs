@@ -15,7 +15,7 @@ pub enum DiscoveryError {
     Name {
         /// The name.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the name.
         source: ProtoError,
     },
     /// No name server could be queried.
@@ -26,7 +26,7 @@ pub enum DiscoveryError {
     Lookup {
         /// The record that was looked up.
         record: String,
-        /// The reason.
+        /// The underlying error.
         source: NetError,
     },
     /// The name servers did not respond in time.

@@ -65,7 +65,7 @@ fn write(buckets: &Buckets, path: &Path) {
 }
 
 fn restored(path: &Path) {
-    // Only that it does not panic matters.
+    // The result is ignored, because the fuzzer only checks that reading the status does not panic.
     let _status = snapshot_status(path);
     let source = SnapshotFile::open(path, false, |_| {}).expect("it was just written");
     let runtime = Builder::new_current_thread().build().expect("a runtime");

@@ -106,7 +106,7 @@ where
 
     /// Authenticates a client's request, and passes it on if the client may call the method.
     fn authenticate(&mut self, mut request: Request<Body>) -> ResponseFuture {
-        // A client must not set this.
+        // Only this check may attach a `Caller` to a request, so any earlier one is removed.
         request.extensions_mut().remove::<Caller>();
         let credential = Credential::of(&mut request, self.core.auth.client_cert_auth);
         let deadline = request.extensions().get().copied();
@@ -173,8 +173,8 @@ where
             let permit = application.admit_call(request.uri().path())?;
             let Ok(response) = service.call(request).await;
             let Some(permit) = permit else { return Ok(response) };
-            // An application cannot choose a member. So its streams always end without a leader, and its proxy then
-            // picks another one.
+            // An application cannot choose its member. So its streams end when the member has no leader, even without
+            // `hasleader`, and its proxy then picks another member.
             Ok(response.map(|body| application.meter(Body::new(LeaderRequired::new(body, core)), permit)))
         })
     }

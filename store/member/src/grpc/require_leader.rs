@@ -41,7 +41,7 @@ pub(crate) struct LeaderRequired {
 impl LeaderRequired {
     pub(crate) fn new(body: Body, core: Arc<Core>) -> Self {
         let mut checks = interval(core.config.election_timeout);
-        // After a pause of the process there is one check, and then the full interval again.
+        // After a pause of the process, the missed checks must not run in a burst and close the stream at once.
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { body, core, checks, without_leader: 0 }
     }

@@ -35,7 +35,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct GrpcService {
     routes: Routes,
-    /// Checked before `routes`, since most calls are for it.
+    /// The fast path of the `KV` service. It is tried before `routes`, since most calls are for `KV`.
     kv: Option<Authorized<KvFastPath>>,
     calls: Arc<CallMetrics>,
     counters: Arc<Counters>,

@@ -21,7 +21,7 @@ use crate::core::Core;
 
 /// How long a client may continue to send.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of bytes that are read after the response, in requests of the maximum length.
+/// At most this many times the maximum request size is drained after the response.
 const REQUESTS_MAX: usize = 4;
 
 /// The request with a body that is read to its end.
@@ -35,7 +35,7 @@ pub(crate) fn read_to_end(request: Request<Body>, core: &Arc<Core>) -> Request<B
 }
 
 struct ReadToEnd {
-    /// `None` after the end of the body.
+    /// The unread part of the body. `None` after its end.
     body: Option<Body>,
     core: Arc<Core>,
 }

@@ -98,7 +98,7 @@ impl Rpc {
 }
 
 impl Gateway {
-    /// `request_bytes_max`: longest message that the services accept.
+    /// Creates a gateway. `request_bytes_max` is the longest message that the services accept.
     pub(crate) fn new(methods: Arc<Methods>, services: GrpcService, request_bytes_max: usize) -> Self {
         Self { methods, services, body_bytes_max: JSON_PER_MESSAGE * request_bytes_max }
     }
@@ -205,7 +205,8 @@ fn grpc_request<T>(mut head: Parts, message: T) -> Result<tonic::Request<T>, Sta
         }
     }
     Deadline::of(&metadata).map_err(|_| status::invalid_timeout(&metadata[deadline::HEADER]))?;
-    // The call keeps the client's identity in the mesh. As in etcd, a common name is no user here.
+    // The call keeps the client's SPIFFE ID. As in etcd, the JSON gateway does not take a certificate's common name as
+    // a user name.
     if let Some(peer) = head.extensions.get_mut::<PeerInfo>() {
         peer.common_name = None;
     }
@@ -242,7 +243,8 @@ fn messages(
                 let status = malformed.in_request();
                 // The receiver is dropped if the response has ended.
                 let _ = failed.send(malformed);
-                // The codec collects messages that are ready, and drops them if an error follows immediately.
+                // tonic's codec batches the messages that are ready, and drops them if an error follows immediately.
+                // Yielding lets it send them first.
                 yield_now().await;
                 return Some((Err(status), None));
             }

@@ -83,7 +83,7 @@ fn write_member(core: &Core, exposition: &mut Exposition) {
         .set(count(&metrics.proposals_failed));
 }
 
-/// The label's upper case is etcd's.
+/// Writes the round-trip times to the other members. The label is capitalized, as in etcd.
 fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], exposition: &mut Exposition) {
     let name = "etcd_network_peer_round_trip_time_seconds";
     let mut family = exposition.histogram(name, "Round-trip time to other members.");
@@ -92,7 +92,7 @@ fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], exposition
     }
 }
 
-/// The labels' upper case is etcd's.
+/// Writes the traffic between members. The labels are capitalized, as in etcd.
 fn write_traffic(traffic: &PeerTraffic, exposition: &mut Exposition) {
     let all: Vec<_> = traffic.all().into_iter().map(|(member, counts)| (member.to_string(), counts)).collect();
     let mut write = |name: &str, help: &str, label: &'static str, count: fn(&PeerCounters) -> &AtomicU64| {

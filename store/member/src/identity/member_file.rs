@@ -29,7 +29,7 @@ pub enum IdentityError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// The file is corrupt, or another program wrote it.
@@ -37,7 +37,7 @@ pub enum IdentityError {
     Malformed {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
     /// The data directory has no member, but other data.
@@ -50,7 +50,7 @@ pub enum IdentityError {
     ForeignData {
         /// The rejected directory.
         data_dir: PathBuf,
-        /// One of its files.
+        /// One of the other program's files in the directory.
         file: PathBuf,
     },
     /// A build with another format has created the data directory.

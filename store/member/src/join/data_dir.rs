@@ -31,9 +31,9 @@ pub enum JoinError {
     AlreadyInitialized {
         /// The data directory.
         path: PathBuf,
-        /// That member.
+        /// The member that the directory belongs to.
         member: MemberId,
-        /// Its cluster.
+        /// That member's cluster.
         cluster: ClusterId,
     },
     /// A file or directory could not be read or written.
@@ -41,7 +41,7 @@ pub enum JoinError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The reason.
+        /// The underlying error.
         source: io::Error,
     },
     /// The member's identity file cannot be read or written.
@@ -58,9 +58,9 @@ pub enum JoinError {
 /// A member that has joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its cluster.
+    /// The cluster that the member has joined.
     pub cluster: ClusterId,
-    /// Its id.
+    /// The member's id.
     pub member: MemberId,
 }
 
@@ -111,7 +111,7 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
         return Ok(nonce);
     }
     let nonce: [u8; NONCE_BYTES] = rand::random();
-    // Only the owner may read it: together with the join token it gives access to the cluster's keys.
+    // Only the owner may read the nonce, because together with the join token it gives access to the cluster's keys.
     write_durably(data_dir, NONCE_FILE, &nonce).map_err(|source| JoinError::Io { path, source })?;
     Ok(nonce)
 }

@@ -33,12 +33,13 @@ use crate::{
 /// Looks up the `HOST:PORT` of a member's control plane port, which only the control plane knows.
 pub type MeshAddresses = Arc<dyn Fn(MemberId) -> Option<String> + Send + Sync>;
 
-/// The service.
+/// The gRPC service by which members join, and by which users list them and take backups.
 #[derive(Clone)]
 pub(crate) struct JoinService {
     pub(crate) core: Arc<Core>,
     pub(crate) issuer: Arc<Issuer>,
-    /// It must accept only the pods of servers, since a member gets the keys of the CAs. Without it, no pod can join.
+    /// Authenticates the pods that join; without it, no pod can. It must accept only the pods of servers, since a
+    /// member gets the keys of the CAs.
     pub(crate) pods: Option<Arc<dyn PodAttestor>>,
     pub(crate) mesh_addresses: MeshAddresses,
     pub(crate) state: EngineDir,
@@ -109,9 +110,11 @@ impl Membership for JoinService {
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.require_admin(&request)?;
-        // A member without a leader would return stale state for every scheduled backup.
+        // The read index keeps a member that is cut off from the leader from returning stale state for every scheduled
+        // backup.
         self.core.wait_for_read_index().await?;
-        // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
+        // The CA's keys are read before the snapshot. If a rotation replaces them meanwhile, the snapshot has the later
+        // ones.
         let keys = Some(export(self.core.config.workload_ca_keys()).await?);
         let first = tokio_stream::once(Ok(pb::BackupResponse { keys, ..Default::default() }));
         let chunks = snapshot::stream::stream(&self.core, self.state.clone(), &self.snapshots)
@@ -195,7 +198,7 @@ impl Membership for JoinService {
         if let Some(other) = others().find(|member| member.node.name == name) {
             return Err(name_taken(&name, other.id));
         }
-        // Read before the join token is used, since it may fail.
+        // The keys are read before the join token is consumed, so that a failed read leaves the token usable.
         let workloads = export(self.core.config.workload_ca_keys()).await?;
         let peers = export(self.core.config.member_ca_keys()).await?;
         let id = ids::added_member_id(&urls, unix_time());

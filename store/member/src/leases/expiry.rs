@@ -54,7 +54,8 @@ async fn watch_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Lea
     }
 }
 
-/// Holds the lessor's lock while it reads the leases, so that it misses none that is granted meanwhile.
+/// Starts tracking lease deadlines as the new leader. Holds the lessor's lock while it reads the leases, so that it
+/// misses none that is granted meanwhile.
 fn promote_lessor(core: &Core, term: u64) {
     let mut lessor = core.lessor.lock();
     let leases = core.view.leases();
@@ -62,7 +63,7 @@ fn promote_lessor(core: &Core, term: u64) {
     lessor.promote(core.clock.now(), leases, core.config.election_timeout);
 }
 
-/// `confirmed_at`: when a quorum has last confirmed the leadership.
+/// Revokes the leases that have expired. `confirmed_at` is when a quorum last confirmed the leadership.
 async fn expire_due(core: &Core, term: u64, confirmed_at: &mut Duration) {
     loop {
         let Some(next_expiry) = core.lessor.lock().next_expiry() else {
@@ -92,7 +93,8 @@ async fn expire_due(core: &Core, term: u64, confirmed_at: &mut Duration) {
     }
 }
 
-/// A lease with a checkpoint keeps its deadline, since its client has not renewed it for minutes.
+/// Renews the leases after a stall of the leader. A lease with a checkpoint keeps its deadline, since its client has
+/// not renewed it for minutes.
 fn renew_all(lessor: &mut Lessor, now: Duration) {
     for id in lessor.by_deadline() {
         if lessor.persisted([id]).is_empty() {
@@ -106,7 +108,7 @@ async fn revoke(core: &Core, ids: Vec<LeaseId>, term: u64) -> Result<Vec<LeaseId
     match core.propose_in_term(&Command::LeaseRevoke(LeaseRevoke { ids }), term).await {
         Ok(CommandResponse::LeaseRevoke(response)) => Ok(response.left),
         Ok(other) => Err(unexpected_response(&other)),
-        // Their clients have revoked them already.
+        // The clients have already revoked all of these leases.
         Err(status) if status.code() == Code::NotFound => Ok(Vec::new()),
         Err(status) => Err(status),
     }

@@ -57,7 +57,7 @@ pub struct RestoreSummary {
     pub writes: u64,
     /// The number of writes skipped because the same revision wrote the key again.
     pub skipped: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: usize,
     /// The trust domain of the CA log, if any. The keys of the CA are not in the snapshot.
     pub trust_domain: Option<TrustDomain>,
@@ -118,7 +118,8 @@ async fn create_data_dir(
         Ok::<_, SnapshotError>((staging, loaded))
     });
     let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
-    // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
+    // The restored cluster gets new IDs, so that a member of the old cluster that starts again is not mistaken for one
+    // of its members.
     let cluster_token = format!("{}-{:x}", config.cluster_token, rand::random::<u64>());
     let built = Config { data_dir: staging.dir.clone(), wal_dir: None, cluster_token, ..config.clone() };
     let member = Box::pin(Member::start(built)).await.map_err(member_error)?;
@@ -170,8 +171,8 @@ fn load(
     Ok(loaded)
 }
 
-/// The restored cluster gets a new version. But this release must be able to read a file that was `saved` at that
-/// version.
+/// Checks that this release can read a snapshot that was `saved` at that cluster version. The restored cluster does not
+/// keep the version.
 pub(super) fn check_release(saved: Option<Release>) -> Result<(), SnapshotError> {
     match saved {
         Some(of) if !(Release::FIRST..=Release::CURRENT).contains(&of) => Err(SnapshotError::UnsupportedRelease(of)),
@@ -225,7 +226,7 @@ impl StagingDir {
 impl Drop for StagingDir {
     fn drop(&mut self) {
         if !self.finished {
-            // The next restore removes what is left.
+            // An error is ignored, because the next restore removes what is left.
             let _ = fs::remove_dir_all(&self.dir);
         }
     }

@@ -66,7 +66,7 @@ struct LiveKeys {
 }
 
 impl LiveKeys {
-    /// Returns the revision of the write.
+    /// Records one entry of the bucket `key`, and returns the revision of its write.
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<i64, &'static str> {
         let (revision, _, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
         if let Entry::Write(key_write) = read_entry(key, value)? {

@@ -27,9 +27,9 @@ const RETRY: Duration = Duration::from_secs(30);
 /// How members authenticate to each other.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerSecurity {
-    /// With certificates of the cluster's own CA.
+    /// Members present certificates of the cluster's own CA.
     ClusterCa { cluster: ClusterId, credentials: Credentials, member_ca: Arc<MemberCa>, member: MemberId },
-    /// With certificates that an operator provides.
+    /// Members present certificates that an operator provides.
     Files(PeerFiles),
 }
 
@@ -57,7 +57,7 @@ impl PeerSecurity {
         Ok(Some(Self::ClusterCa { cluster, credentials, member_ca: Arc::new(member_ca), member }))
     }
 
-    /// For the listener. Clients without a member's certificate fail in the handshake.
+    /// The TLS configuration of the peer port. Clients without a member's certificate fail in the handshake.
     pub(crate) fn server_config(&self) -> Result<Arc<ServerConfig>, CredentialsError> {
         match self {
             Self::ClusterCa { credentials, .. } => {
@@ -76,7 +76,7 @@ impl PeerSecurity {
         }
     }
 
-    /// For a connection to one member, or to any member if its id is not known yet.
+    /// The TLS configuration for a connection to the member `to`, or to any member if its id is not known yet.
     pub(crate) fn client_config(&self, to: Option<MemberId>) -> Result<Arc<ClientConfig>, CredentialsError> {
         match self {
             Self::ClusterCa { cluster, credentials, .. } => {

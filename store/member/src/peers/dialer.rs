@@ -29,7 +29,7 @@ pub(crate) struct PeerDialer {
 }
 
 impl PeerDialer {
-    /// `config`: its timeouts determine how soon a dead connection is noticed.
+    /// Creates a dialer. The timeouts in `config` determine how soon a dead connection is noticed.
     pub(crate) fn new(security: PeerSecurity, config: raft::Config, traffic: Arc<PeerTraffic>) -> Self {
         Self { security, config: Arc::new(config), traffic }
     }
@@ -40,7 +40,7 @@ impl PeerDialer {
         let addresses: Vec<Uri> = addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let traffic = Arc::clone(&self.traffic);
         let connector = PeerConnector { security: self.security.clone(), to, addresses, traffic };
-        // The connector has the addresses. This one appears only as `:authority`.
+        // The connector dials the member's real addresses. This placeholder URL appears only as `:authority`.
         raft::tune_endpoint(Endpoint::from_static("https://member"), &self.config)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().connect()))
     }

@@ -31,9 +31,9 @@ pub(crate) struct MembersOnly<S> {
 /// What a client certificate proves.
 #[derive(Clone, Copy, Debug)]
 enum PeerAuthMode {
-    /// Which member of this cluster the client is.
+    /// The certificate proves which member of this cluster the client is.
     Identity(ClusterId),
-    /// That the client is a member, but not which one.
+    /// The certificate proves that the client is a member, but not which one.
     AnyMember,
 }
 
@@ -83,7 +83,7 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.auth_mode.sender(request.extensions().get()) {
             Ok(sender) => {
-                // A client must not set this.
+                // Only this check may attach an `AuthenticatedPeer` to a request, so any earlier one is removed.
                 request.extensions_mut().remove::<AuthenticatedPeer>();
                 if let Some(sender) = sender {
                     request.extensions_mut().insert(sender);

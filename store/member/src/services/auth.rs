@@ -28,7 +28,7 @@ const LOGIN_ATTEMPTS: usize = 5;
 /// Accepted costs of a hash that the client sends. Each step doubles the work.
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=16;
 
-/// The service.
+/// Implements etcd's `Auth` service.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthService(pub(crate) Arc<Core>);
 

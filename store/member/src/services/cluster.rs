@@ -36,7 +36,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct ServiceAuthority(pub Authority);
 
-/// The service.
+/// Implements etcd's `Cluster` service.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService(pub(crate) Arc<Core>);
 
@@ -75,7 +75,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let id = MemberId(request.get_ref().id);
-        // A member cannot write to the log after its own removal.
+        // A member cannot write to the log after its own removal, so it stores the audit record first.
         if id == self.0.member
             && let Some(log) = request.extensions().get::<AuditLog>()
         {
@@ -113,7 +113,7 @@ impl Cluster for ClusterService {
 }
 
 impl ClusterService {
-    /// As in etcd, these headers have no revision.
+    /// The header of a membership response. As in etcd, it has no revision.
     fn header(&self) -> pb::ResponseHeader {
         self.0.header_without_revision()
     }

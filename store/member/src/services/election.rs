@@ -34,10 +34,10 @@ use crate::{
     },
 };
 
-/// Leaders in the queue of a slow observer. It misses none, but sees them later.
+/// Maximum number of leader updates that are queued for a slow observer. The observer misses none, but sees them later.
 const OBSERVED_QUEUE_MAX: usize = 16;
 
-/// The service.
+/// Implements etcd's `Election` service.
 #[derive(Clone, Debug)]
 pub(crate) struct ElectionService(pub(crate) Sessions);
 
@@ -102,7 +102,7 @@ async fn proclaim(
     if outcome.succeeded { Ok(outcome.header) } else { Err(not_elected()) }
 }
 
-/// Succeeds even if the key is no longer the leader.
+/// Deletes the candidate's key. Succeeds even if that candidate is no longer the leader.
 async fn resign(session: &Session, key: Bytes, create_revision: i64) -> Result<ResponseHeader, Status> {
     let success = vec![delete_op(key.clone())];
     let request = TxnRequest { compare: vec![has_create_revision(key, create_revision)], success, failure: Vec::new() };
@@ -134,7 +134,7 @@ impl Candidate {
     async fn campaign(self, mut won: oneshot::Sender<Result<Elected, Status>>) {
         let (header, create_revision) = match self.enqueue().await {
             Ok(existing) => existing,
-            // Ignored if the client has disconnected.
+            // The error is dropped if the client has disconnected.
             Err(status) => return drop(won.send(Err(status))),
         };
         let waited = tokio::select! {

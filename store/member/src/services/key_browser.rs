@@ -98,7 +98,7 @@ fn entry_of(found: KeyValue, prefix_length: usize) -> pb::KeyEntry {
     }
 }
 
-/// `None` if the key does not exist.
+/// Describes one key for the dashboard. `None` if the key does not exist.
 fn describe(view: &View, key: &Bytes) -> Result<Option<pb::DescribeKeyResponse>, Failure> {
     let read = |revision| match view.range(&Range { revision, ..Range::new(KeyRange::One(key.clone())) }) {
         Err(Failure::Rejected(Rejection::Compacted { .. })) => Ok(None),

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The service.
+/// Implements etcd's `KV` service.
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
     pub(crate) core: Arc<Core>,
@@ -139,7 +139,8 @@ impl KvService {
     /// Like `Range`, for a response of any length.
     pub(crate) async fn range_of_any_length(&self, request: Request<pb::RangeRequest>) -> Result<RangeResult, Status> {
         let (principal, range) = self.check_range(request).await?;
-        // An application keeps the lower limit, because its budget of unread responses counts only encoded bytes.
+        // An application's pages do not get the higher memory limit, because its budget of unread responses counts only
+        // encoded bytes.
         let is_page = range.limit.is_some() && principal.service_account().is_none();
         let bytes_max = match (range.is_in_key_order(), is_page) {
             (true, true) => long_range::CLIENT_PAGE_BYTES_MAX,

@@ -18,10 +18,10 @@ use crate::{
 
 /// Maximum number of keep-alives of one stream in a batch.
 const KEEP_ALIVE_BATCH_MAX: usize = 1024;
-/// Responses in the queue of a slow client. Further requests wait.
+/// Maximum number of keep-alive responses that are queued for a slow client. Further requests wait.
 const KEEP_ALIVE_QUEUE_MAX: usize = 64;
 
-/// The service.
+/// Implements etcd's `Lease` service.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseService {
     pub(crate) core: Arc<Core>,

@@ -19,7 +19,7 @@ use crate::{
     wire::status::{server_stopped, session_expired},
 };
 
-/// The service.
+/// Implements etcd's `Lock` service.
 #[derive(Clone, Debug)]
 pub(crate) struct LockService(pub(crate) Sessions);
 
@@ -60,7 +60,7 @@ impl LockWaiter {
         outcome.await.map_err(|_stopped| server_stopped())?
     }
 
-    /// Runs as a task of its own, to clean up after a client that has disconnected.
+    /// Queues for the lock. It runs as a task of its own, so that it can clean up after a client that has disconnected.
     async fn acquire(self, mut held: oneshot::Sender<Result<ResponseHeader, Status>>) {
         let outcome = match self.enqueue().await {
             Ok(QueuePosition::First(header)) => Ok(header),

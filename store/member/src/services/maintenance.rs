@@ -31,7 +31,7 @@ use crate::{
 /// How long a defragmentation waits for compacted history to be deleted.
 const COMPACTION_WAIT: Duration = Duration::from_secs(1);
 
-/// The service.
+/// Implements etcd's `Maintenance` service.
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenanceService {
     pub(crate) core: Arc<Core>,
@@ -87,13 +87,13 @@ impl Maintenance for MaintenanceService {
         Ok(proto::audited(self.alarm_response(revision, alarm).into_inner(), event))
     }
 
-    /// Space is reclaimed automatically. This call only starts it now.
+    /// Reclaims the space of deleted history now. The member also does that automatically.
     async fn defragment(
         &self,
         _request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let core = &self.core;
-        // What is left is reclaimed later.
+        // A timeout is no error, because the remaining space is reclaimed later.
         let _elapsed = timeout(COMPACTION_WAIT, core.view.finished_compaction()).await.is_err();
         core.space.reclaim_compacted(&core.view).await;
         Ok(proto::audited(pb::DefragmentResponse::default(), format!("defragmented the member {}", core.member)))
@@ -118,7 +118,7 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// Only the leader can do this, as in etcd.
+    /// Transfers the leadership. As in etcd, only the leader accepts this call.
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,

@@ -16,7 +16,7 @@ use crate::{
 /// Maximum number of leases in one renewal.
 const RENEWALS_MAX: usize = 10_000;
 
-/// The service.
+/// Implements the gRPC service `Peers`.
 #[derive(Clone, Debug)]
 pub(crate) struct PeersService(pub(crate) Arc<Core>);
 

@@ -37,7 +37,8 @@ impl Upgrade for UpgradeService {
     }
 
     async fn probe(&self, _request: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {
-        // An operator uses the probe to verify that a rolling upgrade is complete.
+        // The probe fails until the cluster's version has reached the newest release of any member. An operator uses
+        // that to verify that a rolling upgrade is complete.
         let newest = self.0.member_releases().iter().filter_map(|member| member.release).max();
         let upgraded = self.0.require_version(newest.unwrap_or(Release::CURRENT));
         upgraded.map_err(|error| replicate_error(&error.into()))?;

@@ -44,7 +44,7 @@ const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
 /// The watch id in responses that belong to no watch.
 const INVALID_WATCH_ID: i64 = -1;
 
-/// The service.
+/// Implements etcd's `Watch` service.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchService(pub(crate) Arc<Core>);
 
@@ -57,7 +57,8 @@ impl WatchService {
         if let Some(application) = &application {
             stream.share_history_reads(application.history_reads());
         }
-        // An application may open hundreds of streams and read none of them.
+        // An application's stream queues only one batch, because an application may open hundreds of streams and read
+        // none of them.
         let batches_max = if application.is_some() { 1 } else { BATCHES_MAX };
         let watch_stream = |messages| ServerWatchStream {
             core: Arc::clone(&self.0),
@@ -208,8 +209,8 @@ impl ServerWatchStream {
         self.core.application_of(&self.caller)?.as_ref().map(ApplicationLimiter::reserve_watch).transpose()
     }
 
-    /// Cancels the watches that the user may not read any more. Events are published after the changes of permissions
-    /// before them.
+    /// Cancels the watches that the user may not read any more. The store publishes a change of permissions before the
+    /// events that follow it, so this check sees the change in time.
     fn cancel_forbidden(&mut self, batch: &mut Vec<WatchMessage>) {
         let version = self.core.view.auth_version();
         if std::mem::replace(&mut self.checked_at, version) == version {

@@ -138,7 +138,7 @@ fn put(kv: mvccpb::KeyValue, revision: Revision) -> Result<Change, &'static str>
 struct LeaseRecord {
     #[prost(int64, tag = "1")]
     id: i64,
-    /// Seconds.
+    /// The granted TTL, in seconds.
     #[prost(int64, tag = "2")]
     ttl: i64,
     /// Seconds left at the last checkpoint; 0 means the whole TTL.

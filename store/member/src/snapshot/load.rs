@@ -70,12 +70,12 @@ impl UnvalidatedKeys {
         }
         match key_write.change {
             Change::Put(_) => self.keys.insert(key.clone()),
-            // The registrations of workloads expire in an etcd, too.
+            // A deleted key is accepted, because the registrations of workloads expire in an etcd, too.
             Change::Delete { .. } => self.keys.remove(key),
         };
     }
 
-    /// The first of them, for an error.
+    /// The first ten of these keys, for an error message.
     fn named(&self) -> String {
         const NAMED_MAX: usize = 10;
         let names = self.keys.iter().take(NAMED_MAX).map(|key| String::from_utf8_lossy(key).into_owned());
@@ -100,7 +100,7 @@ fn load_leases(source: &SnapshotFile, load: &mut Loader<'_>) -> Result<(), Snaps
     })
 }
 
-/// Returns the last revision that wrote a key.
+/// Loads the keys with their history. Returns the last revision that wrote a key.
 fn load_keys(
     source: &SnapshotFile,
     load: &mut Loader<'_>,

@@ -31,7 +31,7 @@ impl SnapshotFile {
         self.database.bytes()
     }
 
-    /// The names of its buckets.
+    /// The names of the snapshot's buckets.
     pub(crate) fn buckets(&self) -> Result<Vec<Vec<u8>>, SnapshotError> {
         let mut names = Vec::new();
         let mut entries = self.database.root().entries()?;

@@ -59,7 +59,7 @@ pub(crate) fn stream(
     let core_for_task = Arc::clone(core);
     let slots = Arc::clone(&snapshots.0);
     let response = |sender| async move {
-        // Dropped with the stream, which stops writing the file.
+        // This token is cancelled when the stream is dropped, which stops the writing of the file.
         let stop = core_for_task.stop.child_token();
         let _stop_on_drop = stop.clone().drop_guard();
         // The semaphore is never closed.
@@ -116,7 +116,7 @@ async fn send_file(file: &Arc<File>, total: u64, sender: &Sender) -> Result<(), 
         sha = hashing.await.map_err(|_| SnapshotError::Interrupted)?;
     }
     let checksum = Bytes::copy_from_slice(sha.finish().as_ref());
-    // Ignored if the client has disconnected.
+    // An error means that the client has disconnected, and is ignored.
     let _ = sender.send(Ok(message(0, checksum))).await;
     Ok(())
 }

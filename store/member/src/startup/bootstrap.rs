@@ -38,14 +38,15 @@ pub(crate) async fn load_or_create(config: &Config) -> Result<KnownMember, Serve
     Ok(KnownMember { identity, initial_cluster })
 }
 
-/// How the member starts if its log is empty. That is possible only while its state is new.
+/// Decides how the member starts if its log is empty. The log can be empty only while the member's state `is_new`.
 pub(crate) async fn initial_state(
     config: &Config,
     initial_cluster: InitialCluster,
     identity: &Identity,
     is_new: bool,
 ) -> Result<InitialClusterState, ServerError> {
-    // The member was stopped after it had saved its identity and before it wrote its log.
+    // A new member may need DNS even though it has an identity: it may have stopped after it saved its identity, and
+    // before it wrote its log.
     let initial_cluster = if is_new { with_dns(config, initial_cluster).await? } else { initial_cluster };
     Ok(initial_state_for(config, &initial_cluster, identity))
 }
@@ -142,7 +143,8 @@ impl NewCluster {
     }
 }
 
-/// All initial members write the same record, so it has only what all of them know.
+/// The membership record of an initial member. All initial members must write the same record, so it has only what all
+/// of them know.
 fn node(initial_member: &InitialMember) -> Node {
     let InitialMember { name, peer_urls } = initial_member.clone();
     Node { name, peer_urls, ..Node::default() }

@@ -24,13 +24,13 @@ use crate::{
 /// What a member needs to run.
 pub(crate) struct MemberResources {
     pub(crate) identity: Identity,
-    /// How it starts if its log is empty.
+    /// How the member starts if its log is empty.
     pub(crate) initial_state: InitialClusterState,
     pub(crate) state: EngineDir,
     pub(crate) log: Engine,
     /// Directories on each disk that the member uses, to watch the free space.
     pub(crate) dirs: Vec<PathBuf>,
-    /// How it authenticates to other members.
+    /// How the member authenticates to other members.
     pub(crate) security: Option<PeerSecurity>,
     /// Connects to other members. `None`: this member cannot.
     pub(crate) dialer: Option<Arc<dyn Dialer>>,

@@ -78,7 +78,7 @@ impl Config {
         if let Some(pem) = self.client_port_key() {
             self.save_client_port_key(&pem)?;
         }
-        // This comes last, because a file that the steps above have not reached needs this key.
+        // The local key-encryption key is deleted last, because a file that is not encrypted again yet still needs it.
         let path = self.data_dir.join(LOCAL_KEK);
         match fs::remove_file(&path) {
             Ok(()) => info!(deleted = %path.display(), "the keys of the CA are now encrypted with --kek-file"),

@@ -211,13 +211,13 @@ mod tests {
         fs::rename(&default_dir, &wal).expect("moved");
         assert_eq!(locate(&data, Some(&wal), false).expect("there"), wal);
 
-        // Moved on to another disk, files only.
+        // The operator moves only the log's files to another disk.
         let other = wal.with_file_name("other");
         fill(&other);
         fs::remove_file(wal.join("1.journal")).expect("moved");
         fs::write(wal.join("lock"), "").expect("left");
         assert_eq!(locate(&data, Some(&other), false).expect("there"), other);
-        // Moved back.
+        // The operator moves the log back into the data directory.
         fs::remove_file(&default_dir).expect("a link");
         fs::rename(&other, &default_dir).expect("moved");
         assert_eq!(locate(&data, None, false).expect("there"), default_dir);

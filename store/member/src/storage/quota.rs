@@ -49,7 +49,7 @@ pub(crate) enum Shortage {
 #[derive(Debug)]
 pub(crate) struct SpaceQuota {
     engine_dir: EngineDir,
-    /// Empty: the disk has no limit.
+    /// One directory on each disk whose free space is watched. If there is none, the disk sets no limit.
     dirs: Vec<PathBuf>,
     quota_bytes: Option<u64>,
     measured_bytes: AtomicU64,
@@ -66,8 +66,8 @@ pub(crate) struct SpaceQuota {
 }
 
 impl SpaceQuota {
-    /// `dirs`: one on each disk to watch. `quota_bytes`: the value of the flag; 0 is the default, a negative number
-    /// is no quota.
+    /// Creates the quota. `dirs` has one directory on each disk to watch. `quota_bytes` is the value of the flag: 0 is
+    /// the default, and a negative number is no quota.
     pub(crate) fn new(engine_dir: EngineDir, dirs: Vec<PathBuf>, quota_bytes: i64) -> Result<Self, EngineError> {
         let quota_bytes = match quota_bytes {
             0 => Some(QUOTA_BYTES_DEFAULT),
@@ -117,7 +117,7 @@ impl SpaceQuota {
         self.has_stepped_aside.load(Ordering::Relaxed)
     }
 
-    /// Returns the previous value.
+    /// Records whether this member has stepped aside because its disk is full. Returns the previous value.
     pub(crate) fn set_stepped_aside(&self, has_stepped_aside: bool) -> bool {
         self.has_stepped_aside.swap(has_stepped_aside, Ordering::Relaxed)
     }
@@ -224,8 +224,8 @@ impl SpaceQuota {
         self.reclaimed.notify_waiters();
     }
 
-    /// Compacting costs as much as there is data to keep. It is worth it once about as much was deleted, or when space
-    /// runs out.
+    /// Whether a RocksDB compaction is worth its cost, which grows with the data to keep. It is once about as much data
+    /// was deleted, or when space runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
         let compacted_rows = self.compacted_rows(view);
         let kept = view.history_rows().unwrap_or(u64::MAX);

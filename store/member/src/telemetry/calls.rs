@@ -31,7 +31,7 @@ const STATUS: &str = "grpc-status";
 /// The methods that are counted: those of etcd's services.
 #[derive(Debug)]
 struct Methods {
-    /// `grpc_type`, `grpc_service` and `grpc_method` of each.
+    /// The labels `grpc_type`, `grpc_service` and `grpc_method` of each method.
     labels: Vec<[String; 3]>,
     by_path: HashMap<String, usize>,
 }
@@ -62,13 +62,13 @@ impl Methods {
 /// The counters of one worker thread.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    /// By method.
+    /// The number of started calls, by method.
     started: Box<[AtomicU64]>,
-    /// By method, then by code.
+    /// The number of handled calls, by method and then by status code.
     handled: Box<[AtomicU64]>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
-    /// By method, if durations are measured.
+    /// The latency of calls by method, if it is measured.
     seconds: Option<Box<[DurationHistogram]>>,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct CallMetrics {
 }
 
 impl CallMetrics {
-    /// `timed`: whether to measure the latency of calls.
+    /// Creates the counters. `timed` says whether to measure the latency of calls.
     pub(crate) fn new(timed: bool, traces: Option<Traces>) -> Self {
         Self { threads: Mutex::default(), timed, traces }
     }
@@ -183,10 +183,10 @@ fn labels(method: &[String; 3]) -> [(&str, &str); 3] {
 #[derive(Debug)]
 pub(crate) struct Call {
     counters: Arc<Counters>,
-    /// `None` after counting, or if the method is not counted.
+    /// The index of the call's method. `None` once the call is counted, or if the method is not counted.
     method: Option<usize>,
     started_at: Option<Instant>,
-    /// `None` if the call is not traced.
+    /// The call's span. `None` if the call is not traced.
     span: Option<Box<Span>>,
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn write(exposition: &mut Exposition) {
         }
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // Listing the directory opens one more.
+        // Listing `/proc/self/fd` opens one more file descriptor, which is not counted.
         exposition.gauge("process_open_fds", "Open file descriptors.").set(open.count().saturating_sub(1));
     }
     if let Some(max) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(max_fds) {

@@ -44,7 +44,7 @@ pub(crate) struct Traces {
 pub(crate) struct Span(SdkSpan);
 
 impl Traces {
-    /// Call it in the runtime that is to send the spans.
+    /// Creates the exporter. Call it in the tokio runtime that is to send the spans.
     pub(crate) fn new(config: &TraceConfig) -> Result<Self, ServerError> {
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(format!("http://{}", config.address)).build();
         let exporter = exporter

@@ -79,8 +79,8 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<Txn, Status> {
 
 fn op(request: pb::RequestOp) -> Result<Op, Status> {
     match request.request {
-        // Outside of a transaction such a range reads the latest revision. In a transaction, etcd rejects it after a
-        // compaction.
+        // Outside of a transaction, a range with a negative revision reads the latest one. In a transaction, etcd
+        // rejects it after a compaction.
         Some(request_op::Request::RequestRange(request)) if request.revision < 0 => Err(compacted()),
         Some(request_op::Request::RequestRange(request)) => range(request).map(Op::Range),
         Some(request_op::Request::RequestPut(request)) => put(request).map(Op::Put),
@@ -196,7 +196,7 @@ pub(crate) fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member, alarm: alarm_type(alarm.kind).into() }
 }
 
-/// `None` means any kind. An unknown number crashes etcd 3.5.30.
+/// Converts an alarm type, where `None` means any kind. An unknown number is an error here; it crashes etcd 3.5.30.
 pub(crate) fn alarm_kind(number: i32) -> Result<Option<AlarmKind>, Status> {
     match pb::AlarmType::try_from(number) {
         Ok(pb::AlarmType::None) => Ok(None),

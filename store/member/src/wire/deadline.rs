@@ -64,7 +64,7 @@ fn timeout(text: &[u8]) -> Option<Duration> {
 #[derive(Debug)]
 pub(crate) struct Timer {
     deadline: Deadline,
-    /// Created when the call first waits. Boxed, because most calls never need it.
+    /// The timer, created when the call first waits. It is boxed, because most calls never need it.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 

@@ -3,13 +3,13 @@
 use proto::{etcdserverpb, member as pb};
 use raft::{Member, Role};
 
-/// For other members.
+/// Converts a member to the message that other members get.
 pub(crate) fn wire_member(member: Member) -> pb::Member {
     let Member { id, role, node } = member;
     pb::Member { id: id.0, name: node.name, peer_urls: node.peer_urls, is_learner: role == Role::Learner }
 }
 
-/// For clients, as in etcd.
+/// Converts a member to the message that etcd's clients get.
 pub(crate) fn etcd_member(member: Member) -> etcdserverpb::Member {
     let Member { id, role, node } = member;
     etcdserverpb::Member {

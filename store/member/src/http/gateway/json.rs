@@ -104,7 +104,7 @@ enum StringState {
 }
 
 impl ObjectSplitter {
-    /// `bytes_max`: the longest object.
+    /// Creates a splitter that accepts objects of up to `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, buffer: BytesMut::new(), scanned: 0, depth: 0, string: StringState::Outside }
     }

@@ -91,7 +91,7 @@ impl RangeJsonWriter {
         let is_last = page.header.is_some();
         if is_last {
             let rest = to_text(&self.output, page.encode_to_vec().into())?;
-            // Replaces the opening brace.
+            // The last page's fields continue the object that is already open, so their own opening brace is replaced.
             out.put_slice(if self.has_keys { b"]," } else { b"{" });
             out.put_slice(&rest[1..]);
         }

@@ -57,7 +57,7 @@ pub(crate) struct KvFastPath {
 }
 
 impl KvFastPath {
-    /// `request_bytes_max`: longest message of a request.
+    /// Wraps the `KV` service. `request_bytes_max` is the longest message of a request.
     pub(crate) fn new(service: KvService, request_bytes_max: usize) -> Self {
         let rest = KvServer::new(service.clone())
             .max_decoding_message_size(request_bytes_max)

@@ -27,11 +27,12 @@ use crate::{
 
 /// Maximum number of bytes of keys in memory for a response that is sorted by key.
 pub(crate) const IN_MEMORY_BYTES_MAX: usize = 4 << 20;
-/// The same for a request with a limit. Clients limit a page by its keys, so large values make long pages.
+/// Like [`IN_MEMORY_BYTES_MAX`], for a request with a limit. Clients limit a page by its number of keys, so large
+/// values make long pages.
 pub(crate) const CLIENT_PAGE_BYTES_MAX: usize = 32 << 20;
 /// Bytes that [`from_memory`] encodes at a time. They stay in the CPU cache until they are sent.
 const PART_BYTES: usize = 256 << 10;
-/// Pages in the queue of a slow client.
+/// Maximum number of pages that are queued for a slow client.
 const QUEUE_MAX: usize = 1;
 
 type Frames = response_stream::ResponseSender<Frame<Bytes>>;
@@ -104,7 +105,8 @@ async fn send(
         (unread, part) = next(core, principal, unread).await?;
         let mut data = BytesMut::with_capacity(part.encoded_len());
         part.encode(&mut data).expect("the buffer grows");
-        // The wait for a slow client must not keep the page twice.
+        // The page is freed once it is encoded, so that it is not in memory twice while the task waits for a slow
+        // client.
         drop(part);
         sent += data.len();
         if sent > length {

@@ -23,10 +23,10 @@ use crate::{
 
 type Stream = response_stream::ResponseSender<pb::RangeStreamResponse>;
 
-/// The stream.
+/// The pages of one `RangeStream` response.
 pub(crate) type Pages = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
-/// Pages in the queue of a slow client.
+/// Maximum number of pages that are queued for a slow client.
 const QUEUE_MAX: usize = 1;
 /// Maximum number of keys in the first page, so that it is sent quickly. Later pages are limited by their bytes alone.
 const FIRST_KEYS: usize = 10;
