@@ -297,7 +297,8 @@ impl<M: StateMachine> ApplyThread<M> {
             }
             Query::Synced(meta, synced, reply_to) => {
                 synced?;
-                // A snapshot of another member may have been installed meanwhile.
+                // A newer snapshot from another member may have been installed during the sync, and must stay the last
+                // snapshot.
                 if self.last_snapshot.as_ref().is_none_or(|last| last.last_log_id < meta.last_log_id) {
                     self.last_snapshot = Some(meta);
                 }
@@ -337,7 +338,8 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok(snapshot)
     }
 
-    /// Callers whose proposals are in the snapshot get no response: their entries were never applied here one by one.
+    /// Replaces the state by a snapshot from another member. Callers whose proposals are in the snapshot get no
+    /// response, because their entries are never applied here one by one.
     fn install(&mut self, meta: &SnapshotMeta, received: ReceivedSnapshot) -> Result<(), RaftError> {
         let ReceivedSnapshot { receiver, permit, .. } = received;
         self.machine.install(receiver)?;
@@ -362,7 +364,8 @@ fn meta(applied_state: &AppliedState) -> SnapshotMeta {
     SnapshotMeta { last_log_id: applied_state.applied, last_membership: applied_state.member_set.membership.clone() }
 }
 
-/// However the thread exits, all callers get a response or an error: nothing can be queued after the queue is closed.
+/// However the apply thread exits, every caller gets a response or an error, because nothing can be queued after the
+/// queue is closed.
 impl<M: StateMachine> Drop for ApplyThread<M> {
     fn drop(&mut self) {
         self.requests.close();

@@ -41,7 +41,7 @@ impl Dialer for NoPeers {
     }
 }
 
-/// Large enough for a chunk of a snapshot or a burst of entries.
+/// The HTTP/2 flow-control window between members. It is large enough for a chunk of a snapshot or a burst of entries.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Shortest connect timeout. On an overloaded machine a handshake takes long, and starting all of them again would make

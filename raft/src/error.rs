@@ -35,7 +35,7 @@ pub enum RaftError {
     Corrupt {
         /// The record, such as `entry 17` or `vote`.
         what: String,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         reason: String,
     },
     /// Other members recorded a later state of this member, or another disk: it has lost votes or entries, and its vote
@@ -90,7 +90,7 @@ pub enum RaftError {
     NewerFormat {
         /// The record, such as `entry 17` or `vote`.
         what: String,
-        /// Its format.
+        /// The record's format version.
         format: u8,
     },
     /// The log's disk failed. Failed writes are not retried, because the state of the disk is unknown after them.
@@ -128,28 +128,28 @@ impl StateMachineError {
 /// Why a proposal has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not appended: no leader accepted it within [`crate::Config::request_timeout`]. Try again.
+    /// The command was not appended: no leader accepted it within [`crate::Config::request_timeout`]. Try again.
     #[error("no leader")]
     NoLeader,
-    /// Not appended: too many proposals are waiting. Try later.
+    /// The command was not appended: too many proposals are waiting. Try later.
     #[error("too many proposals are waiting")]
     Busy,
-    /// Not appended: the command is longer than [`crate::Config::command_bytes_max`].
+    /// The command was not appended: it is longer than [`crate::Config::command_bytes_max`].
     #[error("command of {bytes} bytes is longer than the {bytes_max} allowed")]
     TooLarge {
         /// The command's length.
         bytes: usize,
-        /// The longest allowed.
+        /// The maximum length of a command.
         bytes_max: usize,
     },
     /// The command may have been applied, may be applied later, or never: there was no response within
     /// [`crate::Config::request_timeout`], or the member stopped.
     #[error("the outcome of the proposal is unknown")]
     Unknown,
-    /// Not appended, and never will be: its deadline passed before a leader accepted it.
+    /// The command was not appended, and never will be: its deadline passed before a leader accepted it.
     #[error("no leader accepted the proposal before its deadline")]
     Expired,
-    /// Not appended: the member is shutting down, or was stopped by an error.
+    /// The command was not appended: the member is shutting down, or was stopped by an error.
     #[error("this member is stopped")]
     Stopped,
 }
@@ -194,7 +194,7 @@ pub enum MembershipChangeError {
     NameTaken {
         /// The name.
         name: String,
-        /// The member that has it.
+        /// The member that has the name.
         by: MemberId,
     },
     /// The id belonged to a removed member, and is never used again.
@@ -214,7 +214,7 @@ pub enum MembershipChangeError {
     NotReady {
         /// The learner.
         member: MemberId,
-        /// Its match index.
+        /// The learner's match index.
         matched: u64,
         /// The leader's last entry.
         last: u64,

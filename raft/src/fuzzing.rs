@@ -74,7 +74,7 @@ pub fn messages(bytes: &[u8]) {
         offer.record = checksummed(&offer.record);
         let _rejection = SnapshotOffer::read(offer).err();
     }
-    // An error is a valid result.
+    // A decoding error is a valid result. The fuzzer looks only for panics here.
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));
     let _voted = pb::VoteResponse::decode(bytes).map(wire::vote_response_from_wire);
     let _appended = pb::AppendResponse::decode(bytes).map(wire::append_result_from_wire);

@@ -17,9 +17,9 @@ pub struct MemberId(pub u64);
 pub struct Node {
     /// A human-readable name. Empty until the member has sent it.
     pub name: String,
-    /// Its advertised peer URLs.
+    /// The member's advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// Its advertised client URLs. Empty until the member has sent them.
+    /// The member's advertised client URLs. Empty until the member has sent them.
     pub client_urls: Vec<String>,
     /// Whether the member is a learner that is promoted as soon as it has caught up.
     pub auto_promote: bool,

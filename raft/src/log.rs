@@ -79,7 +79,8 @@ struct SharedLog {
     writing_since: Mutex<Option<Instant>>,
     /// Maximum number of bytes of entries in one read, unless a single entry is longer.
     read_bytes_max: usize,
-    /// Declared after `engine`, so that it is dropped later.
+    /// Dropping this sender signals that the log is closed. It is declared after `engine`, so that the engine is
+    /// released first.
     _closed: oneshot::Sender<Infallible>,
 }
 
@@ -236,7 +237,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Saved with the next write. If a crash leaves an older value, more entries are applied again.
+    /// Records the commit index, which is saved with the next write. If a crash leaves an older value, more entries are
+    /// applied again.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         state.committed = committed.or(state.committed);
@@ -273,8 +275,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Waits only if the purge goes beyond the end of the log. Otherwise entries that are still there after a crash do
-    /// no harm, and openraft sends no heartbeats while it waits here.
+    /// Purges the log up to `upto`. It waits for the disk only if the purge goes beyond the end of the log, because
+    /// openraft sends no heartbeats while it waits here. Any other purge may be lost in a crash without harm.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let is_beyond_log = self.shared.state.lock().last < Some(upto);
         if is_beyond_log {
@@ -298,8 +300,8 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// The entries of `range` that the log holds, as a consistent point-in-time read. Beyond `bytes_max` only the first
-    /// part.
+    /// Reads the entries of `range` that the log holds, consistently at one point in time. If they exceed `bytes_max`,
+    /// it returns only the first of them.
     async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
         let range = IndexRange::of(&range);
         loop {

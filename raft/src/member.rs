@@ -66,7 +66,7 @@ struct Inner<M: StateMachine> {
     fatal: Fatal,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// Taken by the first shutdown.
+    /// The member's tasks and threads. The first shutdown takes them.
     running: Mutex<Option<Running>>,
     _stop_on_drop: DropGuard,
 }
@@ -123,7 +123,7 @@ impl<M: StateMachine> Raft<M> {
         let initial_voters = components.config.initial_voters()?;
         let raft = Self::run(components, openraft);
         if let Err(error) = raft.bootstrap_or_join(initial_voters).await {
-            // Its error, if there is one, is `error`.
+            // If the shutdown fails, it only repeats the error that is returned below.
             drop(raft.shutdown().await);
             return Err(error);
         }
@@ -301,7 +301,7 @@ impl<M: StateMachine> Raft<M> {
     pub fn status(&self) -> Status {
         let metrics = self.0.openraft.metrics();
         let metrics = metrics.borrow_watched();
-        // openraft's metrics may be behind the apply thread.
+        // The applied index comes from the apply thread, because openraft's metrics may lag behind it.
         let applied_index = self.0.applied.borrow().map_or(0, |applied| applied.index);
         let commit_index = metrics.local_committed.map_or(0, |committed| committed.index).max(applied_index);
         Status {
@@ -416,7 +416,7 @@ impl<M: StateMachine> Raft<M> {
     /// The error that has stopped this member.
     pub async fn purge_applied(&self) -> Result<(), RaftError> {
         let openraft = &self.0.openraft;
-        // openraft's metrics may not show it yet.
+        // The applied entry comes from the apply thread, because openraft's metrics may not show it yet.
         let Some(applied) = *self.0.applied.borrow() else { return Ok(()) };
         let stop_error = |reason: String| self.0.fatal.get().unwrap_or_else(|| stopped(&reason));
         openraft.trigger().snapshot().await.map_err(|error| stop_error(error.to_string()))?;
@@ -453,7 +453,7 @@ impl<M: StateMachine> Raft<M> {
         let mut running = self.0.running.lock().await;
         if let Some(Running { batcher, threads, log }) = running.take() {
             self.0.stop.cancel();
-            // A panic of the task is reported already.
+            // If the batcher has panicked, that was reported already.
             drop(batcher.await);
             self.transfer_to_any_voter().await;
             drop(self.0.openraft.shutdown().await);
@@ -484,10 +484,11 @@ impl<M: StateMachine> Raft<M> {
         if is_new && let Some(initial_voters) = initial_voters {
             openraft.initialize(initial_voters).await.map_err(|error| failed(stopped(&error)))?;
         }
-        // Not before: an election that overtakes the first entry makes openraft warn of ignored messages.
+        // Elections are enabled only now, because one that overtakes the first entry makes openraft warn of ignored
+        // messages.
         openraft.runtime_config().elect(true);
         let voters: Vec<u64> = {
-            // The metrics may not show it yet.
+            // The voters come from openraft's state, because its metrics may not show the new membership yet.
             let voters = openraft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect());
             voters.await.map_err(|error| failed(stopped(&error)))?
         };
@@ -507,7 +508,7 @@ impl<M: StateMachine> Raft<M> {
     }
 }
 
-/// For this crate's tests.
+/// Accessors for this crate's tests.
 #[cfg(test)]
 impl<M: StateMachine> Raft<M> {
     pub(crate) fn openraft(&self) -> &Openraft {
@@ -569,7 +570,7 @@ mod tests {
         }
     }
 
-    /// On one thread, so that only this test's logs are captured.
+    /// The test runs on one thread, so that only its own logs are captured.
     #[tokio::test]
     async fn a_first_boot_and_a_restart_log_no_unexpected_warnings() {
         let logged = Logged::default();

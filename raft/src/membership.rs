@@ -19,11 +19,11 @@ pub enum Role {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: MemberId,
     /// Whether the member has a vote. During joint consensus, both the old and the new voters are voters.
     pub role: Role,
-    /// Its name and URLs.
+    /// The member's name and URLs.
     pub node: Node,
 }
 

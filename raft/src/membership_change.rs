@@ -125,7 +125,8 @@ impl MembershipChanges {
         };
         self.wait_until_applied().await?;
         self.leave_joint_config().await?;
-        // A new leader has not had contact with all members yet.
+        // The check is retried for a while, because a new leader has not had contact with all members yet, and takes
+        // them for unreachable.
         let contact_deadline = Instant::now() + self.config.election_timeout * 2;
         while let Err(error) = self.check(&change) {
             if error != MembershipChangeError::WouldLoseQuorum || Instant::now() >= contact_deadline {
@@ -210,8 +211,8 @@ impl MembershipChanges {
         self.leave_joint_config().await == Ok(true)
     }
 
-    /// Leaves a joint configuration. `change_lock` is held. It must precede other changes, which would complete the
-    /// joint configuration, but keep the members that were to be removed.
+    /// Leaves a joint configuration. The caller holds `change_lock`. This must precede any other change, which would
+    /// also complete the joint configuration, but would keep the members that were to be removed.
     async fn leave_joint_config(&self) -> Result<bool, MembershipChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
         if !is_joint || !self.leadership.borrow().is_ready_leader {
@@ -283,7 +284,7 @@ impl ClusterView<'_> {
         self.metrics.membership_config.voter_ids().any(|voter| voter == member.0)
     }
 
-    /// Whether it is this member, or a member that has responded recently and whose replication is not stalled.
+    /// Whether `member` is this member, or has responded recently and its replication is not stalled.
     fn is_active(&self, member: u64) -> bool {
         let last_ack = self.metrics.heartbeat.as_ref().and_then(|acks| acks.get(&member).copied().flatten());
         let responds = last_ack.is_some_and(|last_ack| last_ack.elapsed() < self.peers.config.election_timeout * 2);

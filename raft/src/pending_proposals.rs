@@ -69,7 +69,7 @@ pub(crate) struct PendingEntry<A> {
 /// The state of an entry that this member has proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryState {
-    /// Its callers have their results, or were dropped.
+    /// The entry's callers have their results, or were dropped.
     Completed,
     /// No leader has the entry in its log.
     Unsent,
@@ -305,7 +305,7 @@ mod tests {
         assert_eq!([1, 2].map(|sequence| pending.entry_state(sequence)), [EntryState::Unsent, EntryState::Sent(5)]);
         assert_eq!((pending.send(3, 4), pending.send(1, 5)), (EntryState::Unsent, EntryState::Sent(5)));
         assert!(pending.not_appended(2, 5));
-        // This rejection belongs to an earlier attempt.
+        // A rejection from the leader of an earlier term belongs to an earlier attempt, and is ignored.
         assert!(!pending.not_appended(1, 4));
         assert!(pending.not_appended(1, 5));
         let others = [2, 3, 4].map(|sequence| pending.entry_state(sequence));

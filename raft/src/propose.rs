@@ -103,7 +103,7 @@ pub(crate) struct Batcher<A> {
     in_flight: BTreeMap<u64, (Proposal, Instant)>,
     /// Entries to retry, by sequence.
     retries: VecDeque<u64>,
-    /// When to send them again. Delayed if the current leader rejected them.
+    /// When to send the entries in `retries` again. It is delayed if the current leader rejected them.
     retry_at: Instant,
     /// Results of the entries that were given to openraft.
     write_results: FuturesUnordered<BoxFuture<'static, WriteResult>>,
@@ -262,7 +262,8 @@ impl<A: Send + 'static> Batcher<A> {
             .push(Box::pin(async move { WriteResult { sequence, term, rejected: is_rejected(&result.await) } }));
     }
 
-    /// A success needs no action: the apply thread sends the results to the callers.
+    /// Handles openraft's result for an entry. A success needs no action, because the apply thread sends the results to
+    /// the callers.
     fn on_write_result(&mut self, result: &WriteResult) {
         if result.rejected {
             self.on_rejected(result.sequence, result.term);
@@ -402,7 +403,8 @@ async fn next_entry<A>(
     let mut bytes = 0;
     let now = Instant::now();
     while let Some(QueuedCommand { command, caller, .. }) = next.take() {
-        // The caller has cancelled or timed out, and nothing was acknowledged to it.
+        // The command of a caller that has cancelled or timed out can be dropped, because nothing was acknowledged to
+        // it.
         if caller.has_expired(now) {
             caller.reply(Err(ProposeError::Expired));
         } else {

@@ -82,7 +82,8 @@ impl ReadIndexLoop {
                 changed = timeout_at(request_deadline, self.leadership.changed()) => if let Ok(Err(_)) = changed {
                     return Err(ReadError::Stopped);
                 },
-                // The leader may not have been ready, or its response was lost.
+                // The round is repeated soon with the same leader, which may not have been ready, or whose response was
+                // lost.
                 () = sleep_until(soon), if leader.is_some() => {}
             }
         }
@@ -98,7 +99,7 @@ impl ReadIndexLoop {
         (last_vote.voted_for == leader.0).then_some(last_vote.term)
     }
 
-    /// Longer than the leader takes to report that it has no quorum.
+    /// The timeout of a read index request. It is longer than the leader takes to report that it has no quorum.
     fn deadline(&self) -> Duration {
         self.peers.config.election_timeout
     }

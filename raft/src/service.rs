@@ -292,7 +292,8 @@ impl Peer for Service {
             commit_index: metrics.local_committed.map_or(0, |committed| committed.index),
             applied_index: applied.borrow().map_or(0, |applied| applied.index),
             release: known_peers.releases.own().number(),
-            // Only the leader is sure to know the current version.
+            // Only the leader reports the cluster's version, because another member may not have applied the latest
+            // one.
             cluster_version: known_peers
                 .releases
                 .version()

@@ -89,7 +89,7 @@ pub trait StateMachine: Send + 'static {
 pub struct SnapshotPart {
     /// Unique within the snapshot. If it comes from another member, do not trust it as part of a path.
     pub name: String,
-    /// Its length.
+    /// The length of the part.
     pub bytes: u64,
 }
 
@@ -99,7 +99,7 @@ pub trait StateSnapshot: Send + Sync + 'static {
     /// A globally unique name of this snapshot.
     fn id(&self) -> &str;
 
-    /// Its parts, in the order in which they are sent.
+    /// The snapshot's parts, in the order in which they are sent.
     fn parts(&self) -> &[SnapshotPart];
 
     /// Reads up to `bytes` bytes of the part at position `part` of [`StateSnapshot::parts`], from `offset` on. Returns
@@ -132,7 +132,7 @@ pub trait SnapshotReceiver: Any + Send {
 /// An entry of the log that a quorum has on stable storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedEntry {
-    /// Its position in the log. Entries have consecutive indexes.
+    /// The entry's position in the log. Entries have consecutive indexes.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,

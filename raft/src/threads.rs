@@ -17,7 +17,7 @@ use crate::{RaftError, fatal::Fatal};
 pub(crate) struct Threads {
     execution_mode: ExecutionMode,
     handles: Vec<thread::JoinHandle<()>>,
-    /// In a simulation: tasks in place of threads.
+    /// The tasks that replace the threads in a simulation.
     tasks: Vec<tokio::task::JoinHandle<()>>,
     stop: CancellationToken,
 }
@@ -78,7 +78,7 @@ impl Drop for Threads {
     }
 }
 
-/// A thread catches its own panics, so joining it cannot fail.
+/// Waits for the threads. Each catches its own panics, so joining it cannot fail.
 fn join(handles: Vec<thread::JoinHandle<()>>) {
     let others = handles.into_iter().filter(|handle| handle.thread().id() != thread::current().id());
     others.for_each(|handle| drop(handle.join()));

@@ -55,7 +55,7 @@ pub(crate) enum SnapshotContent {
 /// Another member's snapshot, received in part or completely.
 pub(crate) struct ReceivedSnapshot {
     pub(crate) receiver: Box<dyn SnapshotReceiver>,
-    /// Where the receiver does its work.
+    /// On which threads the receiver does its blocking work.
     pub(crate) execution_mode: ExecutionMode,
     /// The permit that ensures that only one snapshot is received at a time.
     pub(crate) permit: OwnedSemaphorePermit,

@@ -41,7 +41,8 @@ impl Watchdog {
                 Ok(()) = self.member_set.changed() => {}
             }
             if self.is_removed() {
-                // The caller that requested the removal may be waiting for this member's response.
+                // The member stops only after a delay, because the caller that requested its removal may still be
+                // waiting for its response.
                 tokio::time::sleep(self.config.election_timeout).await;
                 return self.fatal.report(RaftError::Removed);
             }

@@ -27,14 +27,14 @@ const META: Keyspace = Keyspace::new("raft_meta");
 
 const IDENTITY: &str = "identity";
 const BOOT_IDS: &str = "sessions";
-/// Why this disk must not be used any more, as text.
+/// The key of the record that says, as text, why this disk must not be used any more.
 const LOST_DATA: &str = "forgetful";
-/// Present if the last boot had `--force-new-cluster`.
+/// The key of a marker that exists if the last boot had `--force-new-cluster`.
 const FORCED: &str = "forced";
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
-/// Followed by a member's id, big-endian. Holds the member's [`LastSeen`] record.
+/// The key prefix of the [`LastSeen`] record of each other member. The member's id follows, big-endian.
 const KNOWN_BOOTS: &[u8] = b"life/";
 
 /// A member's log as it was found at startup.
@@ -91,7 +91,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     }
     let known = known_peers(engine)?;
     let (disk, boot_ids) = count_boot(engine, config, vote.is_none() && last.is_none())?;
-    // After a crash a snapshot may be installed while the log still ends before it.
+    // The applied state counts too, because a crash can leave an installed snapshot that is ahead of the log.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
     let own = BootHistory { disk, boot_ids, log_end };
     Ok(RecoveredLog { own, known, vote, committed, purged, last, membership, cache })

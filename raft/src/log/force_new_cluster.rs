@@ -79,7 +79,7 @@ fn is_single_member(membership: &StoredMembership, member: MemberId) -> bool {
     membership.nodes().all(|(id, _)| *id == member.0) && membership.voter_ids().eq([member.0])
 }
 
-/// After a crash a snapshot may be installed while the log still ends before it: starts the log after the snapshot.
+/// Makes the log start after the applied state. A crash can leave an installed snapshot that is ahead of the log.
 fn close_log_gap(
     batch: &mut Batch,
     config: &Config,
@@ -331,7 +331,7 @@ mod tests {
         let name = fs::read_dir(&before).unwrap().map(|file| file.unwrap().file_name());
         let name = name.filter(|name| Path::new(name).extension().is_some_and(|is| is == "journal")).max().unwrap();
         let [mut old, new] = [&before, &after].map(|dir| fs::read(dir.join(&name)).unwrap());
-        // The journal writes frames into zeros.
+        // The old file is padded with zeros, because the journal writes its frames into preallocated zeros.
         old.resize(new.len(), 0);
         let pairs = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
         let changed: Vec<_> =

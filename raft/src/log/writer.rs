@@ -105,7 +105,7 @@ impl Writer {
         self.save_committed();
     }
 
-    /// After a graceful shutdown, the next boot knows how long the log must be.
+    /// Saves the commit index at a graceful shutdown, so that the next boot knows how long the log must be.
     fn save_committed(&mut self) {
         let mut batch = Batch::new();
         self.add_committed(&mut batch);
@@ -114,8 +114,8 @@ impl Writer {
         }
     }
 
-    /// Adds the commit index to a batch that is written anyway. It only saves work after a restart. It never points
-    /// beyond the entries on disk.
+    /// Adds the commit index to a batch that is written anyway. The stored index only saves work after a restart, and
+    /// never points beyond the entries on disk.
     fn add_committed(&mut self, batch: &mut Batch) {
         let committed = {
             let state = self.shared.state.lock();

@@ -134,9 +134,9 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
     let openraft_config = openraft::Config {
         cluster_name: config.cluster.to_string(),
         heartbeat_interval: millis(config.heartbeat),
-        // A follower waits for the leader's lease, which is the longer of these two, and then for a random time between
-        // them. The further apart they are, the sooner a lost leader is replaced, and the less often two members
-        // campaign concurrently.
+        // A follower waits for the leader's lease, which is `election_timeout_max`, and then for a random time between
+        // the minimum and the maximum. The further apart they are, the sooner a lost leader is replaced, and the less
+        // often two members campaign concurrently.
         election_timeout_min: millis((config.election_timeout / 8).max(config.heartbeat * 5 / 4)),
         election_timeout_max: millis(config.election_timeout / 2),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_count),
@@ -144,12 +144,12 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         replication_lag_threshold: config.snapshot_count.saturating_add(config.snapshot_catchup_entries),
         max_payload_entries: 64,
         removed_leader_step_down: StepDownPolicy::After(millis(config.heartbeat)),
-        // Until the member has bootstrapped its cluster.
+        // Elections stay disabled until the member has bootstrapped its cluster.
         enable_elect: false,
         enable_pre_vote: Some(true),
         // A voter that lost its log must not get a new one under the same id.
         allow_log_reversion: Some(false),
-        // After a restart, a leader is elected in a new term.
+        // A restarted leader does not resume its term. A leader is elected in a new term instead.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };

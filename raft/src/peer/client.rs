@@ -52,7 +52,7 @@ pub(crate) struct Peers {
     pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
     channels: Mutex<BTreeMap<(u64, ConnectionClass), DialedChannel>>,
-    /// Has the latest membership. Set once openraft has started.
+    /// openraft's metrics, which have the latest membership. Set once openraft has started.
     server: OnceLock<ServerMetrics>,
 }
 
@@ -268,12 +268,12 @@ impl Peers {
                 None => Err(stream_ended()),
             };
             let result = match result {
-                // The stream may have broken since the last request.
+                // The stream may have broken since the last request, so the request is repeated on a new stream.
                 Err(status) if status.code() != Code::DeadlineExceeded => self.open_read_index(leader, request).await,
                 result => result,
             };
             match result {
-                // The member is the leader, but has no quorum.
+                // A timeout means that the member is the leader, but has no quorum.
                 Err(status) if status.code() == Code::DeadlineExceeded => Ok(Response::new(None)),
                 result => result.map(|result| Response::new(Some(result))),
             }

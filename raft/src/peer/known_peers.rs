@@ -48,7 +48,7 @@ pub(crate) struct KnownPeers {
     own: BootHistory,
     pub(crate) releases: Releases,
     known: Mutex<BTreeMap<u64, PeerRecord>>,
-    /// Held during a change, so that disk and memory agree.
+    /// A lock that is held while a record changes, so that disk and memory agree.
     saving: tokio::sync::Mutex<()>,
     peer_store: PeerStore,
     member_set: watch::Receiver<Arc<MemberSet>>,
@@ -208,7 +208,7 @@ impl KnownPeers {
         self.peer_store.save(member, known).await.map_err(|_| Rejection::Stopped)?;
         let mut all = self.known.lock();
         let record = all.entry(member).or_insert(PeerRecord::saved(known));
-        // A later entry may be known by now.
+        // The member may have acknowledged a later entry while the record was being saved. That entry is kept.
         record.known = LastSeen { acknowledged: record.known.acknowledged.or(known.acknowledged), ..known };
         record.has_lost = false;
         Ok(())
@@ -302,7 +302,7 @@ impl KnownPeers {
         if response.leader != member {
             return;
         }
-        // As long as there is no version, the cluster cannot be beyond the leader's release.
+        // Until the cluster has agreed on a version, the leader's release is the upper bound of that version.
         let version = Some(response.cluster_version).filter(|version| *version != 0).map(Release::from_number);
         let checked = match version {
             Some(version) => self.releases.check(version),

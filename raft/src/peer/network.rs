@@ -55,8 +55,8 @@ pub(crate) struct Network {
 struct RequestState {
     term: u64,
     committed: Option<LogId>,
-    /// What the member had acknowledged in this term before the call began. A later acknowledgement may overtake the
-    /// response, so a conflict with it proves no loss.
+    /// The last entry that the member had acknowledged in this term before the call began. A later acknowledgement may
+    /// overtake the call's response, so only a conflict with this entry proves that the member lost data.
     acknowledged: Option<LogId>,
 }
 
@@ -227,7 +227,7 @@ impl MemberConnection {
     }
 }
 
-/// openraft backs off after both kinds of errors before it retries.
+/// Converts a failed call to openraft's error. openraft backs off before it retries, whichever kind of error it gets.
 fn rpc_error(error: &CallError) -> RPCError<Types> {
     match error {
         CallError::Unreachable { .. } => Unreachable::new(error).into(),
@@ -324,7 +324,7 @@ impl MemberConnection {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let Some(first) = input.next().await else { return Ok(futures_util::stream::empty().boxed()) };
-        // A session belongs to one leader, so all its requests have the same term.
+        // A replication session belongs to one leader, so all its requests have the same term.
         let request_state = Arc::new(Mutex::new(self.acknowledged.request_state(self.target, &first)));
         let input = futures_util::stream::iter([first]).chain(input);
         let tracked = {

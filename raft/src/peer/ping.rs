@@ -71,7 +71,8 @@ pub(crate) async fn ping_peers(
                 if server.changed().await.is_err() {
                     return std::future::pending().await;
                 }
-                // A follower's metrics change with each message of the leader, so this must not allocate.
+                // This check must not allocate, because it runs whenever a follower's metrics change, which is with
+                // each message of the leader.
                 let is_other = |(member, _): &(&u64, &Node)| **member != peers.config.member.0;
                 if server.borrow_watched().membership_config.nodes().filter(is_other).count() != before {
                     return;

@@ -143,7 +143,7 @@ async fn next(
     }
 }
 
-/// Everything that follows the offer.
+/// Sends the chunks of a snapshot, after the receiver has answered the offer.
 struct ChunkSender<'a> {
     peers: &'a Peers,
     snapshot: &'a Arc<SharedSnapshot>,

@@ -183,7 +183,8 @@ pub(crate) fn append_result_from_wire(response: pb::AppendResponse) -> Result<Ap
     use pb::append_response::Outcome;
     Ok(match response.outcome.ok_or(InvalidMessage::Missing("outcome"))? {
         Outcome::Matched(matched) => Ok(matched.log_id.map(log_id_from_wire).transpose()?),
-        // Without a hint, the leader finds the last matching entry by binary search.
+        // The conflict carries no hint of where the logs match, so the leader finds the last matching entry by binary
+        // search.
         Outcome::Conflict(at) => Err(AppendError::Conflict { log_id: log_id_from_wire(at)?, hint: None }),
         Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })

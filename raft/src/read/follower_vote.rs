@@ -16,8 +16,8 @@ struct LeaderClaim {
 }
 
 impl LeaderClaim {
-    /// `None` if `member` is not the leader, or has not committed an entry in its term. Only then does it know what
-    /// earlier leaders have committed.
+    /// Reads the claim of `member`. `None` if it is not the leader, or has not committed an entry in its term yet.
+    /// Until then, it does not know what earlier leaders have committed.
     async fn read(raft: &Openraft, member: MemberId) -> Result<Option<Self>, ReadError> {
         let claim = raft.with_raft_state(move |state| {
             let vote = *state.vote_ref();

@@ -165,7 +165,7 @@ async fn run_blocking(
     done.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
-/// How much of each part is already there.
+/// How many bytes of each part of the snapshot were received by earlier attempts.
 pub(super) async fn received_bytes(
     parts: Vec<SnapshotPart>,
     received: ReceivedSnapshot,
