@@ -11,7 +11,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer, public_key::Pu
 /// The time after which consumers should refresh the bundle.
 pub(crate) const REFRESH_HINT: Duration = Duration::from_mins(5);
 
-/// `sequence`: the bundle's monotonically increasing sequence number.
+/// Writes the bundle as a JWKS. `sequence` is the bundle's monotonically increasing sequence number.
 pub(crate) fn write(roots: &[impl AsRef<[u8]>], jwt_keys: &[Jwk], sequence: u64) -> String {
     let roots = roots.iter().filter_map(|root| certificate_key(root.as_ref()));
     let keys: Vec<_> = roots.chain(jwt_keys.iter().map(|key| json!(key))).collect();

@@ -105,9 +105,9 @@ pub enum CaLogResponse {
     MemberTokenUsed(u64),
     /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
-        /// Certificates.
+        /// The number of revoked certificates.
         certificates: u32,
-        /// Join tokens.
+        /// The number of revoked join tokens.
         tokens: u32,
     },
     /// The CA log's new time. It may be earlier than the requested one.
@@ -184,7 +184,7 @@ impl CaLog {
                 self.time_after(*time).map(CheckOutcome::Record).map_err(Into::into)
             }
             CaLogCommand::Revoke(revoke) => self.check_revocation(revoke).map(CheckOutcome::Record),
-            // Without a time, so that it works in a CA log that is far behind the clock.
+            // `RevokeTokens` carries no time, so that it also works in a restored CA log that is far behind the clock.
             CaLogCommand::RevokeTokens => self.time_after(self.head.time).map(CheckOutcome::Record).map_err(Into::into),
             CaLogCommand::Tick { time } => return self.tick(batch, *time),
         };

@@ -85,7 +85,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// `what`: the name of the message or row, for errors.
+    /// Starts to decode `bytes`. `what` names the message or row in errors.
     pub(crate) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Self { rest: bytes, what }
     }

@@ -23,10 +23,10 @@ pub(crate) const CSR_BYTES_MAX: usize = 16 << 10;
 /// Why a certificate signing request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// Too long.
+    /// The request is longer than the CA accepts.
     #[error("the certificate signing request is longer than {CSR_BYTES_MAX} bytes")]
     TooLong,
-    /// Neither one PEM block `CERTIFICATE REQUEST` nor strict DER in it.
+    /// The request is not exactly one PEM block `CERTIFICATE REQUEST` with strict DER in it.
     #[error("the certificate signing request is not a single PKCS#10 request in PEM")]
     Malformed,
     /// The key or signature algorithm is weak or unknown.

@@ -60,7 +60,7 @@ pub(crate) fn integer(magnitude: &[u8]) -> Vec<u8> {
     element(INTEGER, significant)
 }
 
-/// `content`: the encoded arcs.
+/// Encodes an object identifier. `content` is its encoded arcs.
 pub(crate) fn oid(content: &[u8]) -> Vec<u8> {
     element(OID, content)
 }

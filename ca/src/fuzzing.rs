@@ -28,7 +28,7 @@ const SAME_BATCH: u8 = 0x80;
 /// Decodes `bytes` as a CA log command, and checks that it round-trips.
 ///
 /// # Panics
-/// If it is not.
+/// If the command does not round-trip.
 pub fn command(bytes: &[u8]) {
     if let Ok(command) = CaLogCommand::decode(bytes) {
         assert_eq!(command.encode(), bytes);
@@ -37,7 +37,7 @@ pub fn command(bytes: &[u8]) {
 
 /// Parses `bytes` as the certificate request of an unauthenticated client, both as PEM and as DER.
 pub fn request(bytes: &[u8]) {
-    // An error is a valid result too.
+    // A parse error is a valid result. The fuzzer looks only for panics here.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
     let pem =
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", STANDARD.encode(bytes));
@@ -222,7 +222,7 @@ fn hash(number: u8) -> [u8; 32] {
     [number % 4; 32]
 }
 
-/// None, or up to two.
+/// Up to two labels, chosen by `number`.
 fn labels(number: u8) -> Labels {
     let label = |number: u8| (format!("{}", char::from(b'a' + number)), "x".repeat(number.into()));
     (1..number % 4).map(label).collect()
@@ -302,7 +302,7 @@ impl TestCaLog {
     }
 
     fn check(&self, leaf_index: LeafIndex, issue: &Issue) {
-        // Within its batch it may have expired, and been pruned.
+        // The record may be missing, because the certificate may have expired and been pruned within its batch.
         let Some(record) = self.view.issued(leaf_index).expect("the CA log decodes its own rows") else { return };
         assert_eq!((&record.spiffe_id, record.leaf_index), (&issue.spiffe_id, leaf_index));
         let (rest, _) = TbsCertificate::from_der(&record.tbs).expect("well formed");

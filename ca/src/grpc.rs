@@ -203,7 +203,8 @@ impl CertificateService {
         let refused = |status: &Status| info!(spiffe_id = %id, %from, reason = status.message(), "OIDC token rejected");
         let jwt = self.jwts.attest(&id, token).inspect_err(refused)?;
         let certificate = self.issuer.issue_to_jwt(id.clone(), jwt.clone(), csr, ttl).await.map_err(status)?;
-        // If the entry has changed meanwhile, the search for its certificates may have missed this one.
+        // The token is checked again after issuing. If its `RegistrationEntry` has changed meanwhile, the search for
+        // that entry's certificates may have missed this one.
         if self.jwts.attest(&id, token)? != jwt {
             return Err(Status::unavailable("the RegistrationEntry has changed: try again"));
         }
@@ -218,7 +219,8 @@ impl CertificateService {
         workloads::find_entry(&self.policy, host, id, &[]).map(drop)
     }
 
-    /// A proxy that was disconnected while its certificate expired may have missed a revocation.
+    /// Rejects a proxy whose expired certificate was revoked. The proxy may have missed the revocation while it was
+    /// disconnected.
     fn check_not_revoked(&self, expired: &[u8; 16]) -> Result<(), Status> {
         match self.issuer.ca_log().revocation(expired).map_err(|error| status(error.into()))? {
             Some(_) => Err(Status::permission_denied(Rejection::CertificateRevoked.to_string())),

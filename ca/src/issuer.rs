@@ -170,9 +170,9 @@ pub struct Issuer {
     crypto: Semaphore,
     /// When this member's SPIFFE bundle endpoint was last fetched.
     bundle_fetched: Mutex<Option<Time>>,
-    /// See [`Self::with_admin_of_servers`].
+    /// Whether the servers hold the identity `admin` themselves: see [`Self::with_admin_of_servers`].
     is_admin_of_servers: bool,
-    /// See [`Self::with_jwt_issuer`].
+    /// The OIDC issuer URL of JWT-SVIDs: see [`Self::with_jwt_issuer`].
     discovery_url: Option<String>,
 }
 
@@ -187,7 +187,7 @@ struct IssueRequest {
 }
 
 impl Issuer {
-    /// `ca_log`: a view of the CA log that `log` writes to.
+    /// Creates an issuer. `ca_log` must be a view of the CA log that `log` writes to.
     pub fn new(log: Arc<dyn Log>, ca_log: CaLogView, ca: Arc<CaSigner>, limits: Limits) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
@@ -433,7 +433,7 @@ impl Issuer {
         let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %leaf_index, index = record.log_index, "certificate issued");
         let mut roots: Vec<_> = self.ca_log.trusted_cas()?;
-        // The signing CA first.
+        // The root of the signing CA comes first.
         roots.sort_by_key(|one| one.issuer_key_id != record.issuer_key_id);
         let issuing =
             roots.first().filter(|one| one.issuer_key_id == record.issuer_key_id).ok_or(SignError::NotOurKey)?;
@@ -443,7 +443,8 @@ impl Issuer {
     }
 
     async fn commit(&self, request: IssueRequest) -> Result<LeafIndex, IssueError> {
-        // An administrator or a stopped proxy may trust only the root of an earlier CA.
+        // The oldest CA signs a server's certificate, because an administrator or a stopped proxy may trust only that
+        // CA's root.
         let by_oldest = is_server(&request.spiffe_id);
         let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
         let is_renewable = request.caller.gets_renewable(&request.spiffe_id);

@@ -87,7 +87,7 @@ pub(crate) fn leaf_tbs(leaf: &Leaf<'_>) -> Vec<u8> {
         extension(EXTENDED_KEY_USAGE, false, &der::sequence(&[der::oid(SERVER_AUTH), der::oid(CLIENT_AUTH)])),
         subject_key_id(leaf.subject_key),
         authority_key_id(&leaf.issuer.key_identifier),
-        // Must be critical, since the subject is empty.
+        // The SAN extension must be critical, since the subject is empty.
         extension(SUBJECT_ALT_NAME, true, &subject_alt_names(leaf)),
     ];
     let names = IssuerAndSubject { issuer: leaf.issuer, subject: &der::sequence(&[]) };
@@ -120,7 +120,7 @@ pub(crate) struct CaCertificate<'a> {
     pub(crate) not_after: Time,
     pub(crate) spki: &'a [u8],
     pub(crate) subject_key: &'a KeyId,
-    /// The root's key, also for the root itself.
+    /// The identifier of the root's key, which signs both the issuing certificate and the root itself.
     pub(crate) root_key: &'a KeyId,
 }
 

@@ -36,7 +36,7 @@ pub enum ProofError {
     /// Another key has signed the tree head, or it was changed.
     #[error("the signature of the tree head is invalid")]
     Signature,
-    /// The entry is that of another certificate.
+    /// The CA log entry belongs to another certificate.
     #[error("the CA log's entry is not that of this certificate")]
     OtherCertificate,
     /// The audit path does not yield the root hash.
@@ -57,7 +57,7 @@ pub enum ProofError {
 pub struct SignedTreeHead {
     /// The size of the tree, and its root hash.
     pub head: TreeHead,
-    /// When it was signed, in milliseconds since the Unix epoch.
+    /// When the tree head was signed, in milliseconds since the Unix epoch.
     pub timestamp: u64,
     /// The signature, as `DigitallySigned` of RFC 5246, section 4.7.
     pub signature: Bytes,

@@ -15,8 +15,8 @@ pub struct RegistrationPolicy {
 }
 
 impl RegistrationPolicy {
-    /// `find_entry`: gets the identities of the proxy and the workload, and the selectors. Returns the name of the
-    /// entry that allows it.
+    /// Creates a policy from a lookup. `find_entry` gets the identities of the proxy and the workload, and the
+    /// selectors. It returns the name of the registration entry that allows the proxy to obtain that identity.
     pub fn new(find_entry: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
         Self { find_entry: Arc::new(find_entry), is_ready: Arc::new(|| true) }
     }

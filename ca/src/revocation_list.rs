@@ -40,7 +40,7 @@ impl RevocationList<'_> {
             self.issuer.name.to_vec(),
             der::time(self.this_update),
             der::time(self.next_update),
-            // An empty list must be absent.
+            // A CRL without entries must omit the list of revoked certificates, instead of having an empty one.
             if revoked.is_empty() { Vec::new() } else { der::sequence(&revoked) },
             der::explicit(0, &der::sequence(&extensions)),
         ])

@@ -57,14 +57,14 @@ pub enum CaError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// Other users have access to it, or it is not a regular file or directory.
+    /// Other users have access to a key file or its directory, or it is not a regular file or directory.
     #[error("{path} must be {expected}, its mode is {mode:03o}")]
     Mode {
         /// The file or directory.
         path: PathBuf,
-        /// What it must be, with its mode.
+        /// What the path must be, with its mode.
         expected: &'static str,
-        /// Its permission bits.
+        /// The permission bits that the path has.
         mode: u32,
     },
     /// The encrypted file is corrupt, or was encrypted with another key-encryption key.
@@ -78,7 +78,7 @@ pub enum CaError {
     Content {
         /// The file.
         path: PathBuf,
-        /// What it must be.
+        /// What the file must contain.
         expected: &'static str,
     },
     /// The keys belong to another trust domain.
@@ -160,7 +160,8 @@ impl CaSigner {
     pub(crate) fn jwt_keys(&self) -> Result<Vec<Jwk>, CaError> {
         let unreadable = |_| CaError::Crypto("read the issuing keys");
         let trusted = self.ca_log.trusted_cas().map_err(unreadable)?;
-        // A key that is missing here signs nothing here. Other members publish it.
+        // An issuing key that this member lacks is skipped. This member signs nothing with it, and other members
+        // publish it.
         let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key_id).ok());
         keys.map(|key| JwtKey::derive(&key).map(|key| key.public)).collect()
     }

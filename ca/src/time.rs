@@ -14,7 +14,7 @@ const GENERALIZED_FROM: u64 = 2_524_608_000;
 pub struct Time(u64);
 
 impl Time {
-    /// `None` from the year 10000 on.
+    /// Converts seconds since the Unix epoch. `None` from the year 10000 on.
     pub fn new(seconds: u64) -> Option<Self> {
         (seconds <= LAST).then_some(Self(seconds))
     }
@@ -52,7 +52,7 @@ impl Time {
         Duration::from_secs(self.0.saturating_sub(earlier.0))
     }
 
-    /// For example `2026-11-24T14:12:00Z`. Source: RFC 3339.
+    /// Formats the time as in RFC 3339, for example `2026-11-24T14:12:00Z`.
     pub fn rfc3339(self) -> String {
         types::rfc3339(SystemTime::UNIX_EPOCH + Duration::from_secs(self.0))
     }

@@ -11,7 +11,7 @@ use crate::{
 
 /// Marks the string as a secret, for people and for secret scanners.
 const PREFIX: &str = "meshstore-join-";
-/// 256 bits.
+/// The number of random bytes in a token: 256 bits.
 const RANDOM_BYTES: usize = 32;
 /// Longest accepted token, bytes.
 const TOKEN_BYTES_MAX: usize = 256;
@@ -42,12 +42,12 @@ impl JoinToken {
         &self.0
     }
 
-    /// Its ID, which is not secret.
+    /// The token's ID, which is not secret.
     pub fn id(&self) -> TokenId {
         TokenId::of(&self.hash())
     }
 
-    /// The hash by which the CA log finds it. This avoids a timing side channel on the secret.
+    /// The hash by which the CA log finds the token. A lookup by hash avoids a timing side channel on the secret.
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()
     }

@@ -27,7 +27,8 @@ use crate::{
 /// Maximum number of unrevoked lineages in a checkpoint. Each takes about 200 bytes after compression.
 const LINEAGES_MAX: usize = 1_000;
 
-/// See the module.
+/// The part of the CA log that a mesh needs after all its disks are lost: the CAs, the revocations, the self-renewing
+/// lineages and the Merkle frontier.
 #[derive(Clone, Debug, Default)]
 pub struct CaLogCheckpoint {
     head: Bytes,
@@ -80,9 +81,9 @@ impl CaLogCheckpoint {
         CaLog::retain_lineages(engine, now)
     }
 
-    /// `expiry`: the key of the record in the index by expiry time.
+    /// Adds a certificate's record to the checkpoint. `expiry` is the record's key in the index by expiry time.
     fn add_record(&mut self, expiry: Bytes, record: IssuedRecord) {
-        // The certificate is never signed again, and its bytes are most of the record.
+        // The to-be-signed bytes are left out. They are most of the record, and the certificate is never signed again.
         let record = IssuedRecord { tbs: Bytes::new(), ..record };
         self.rows.insert(expiry, Bytes::new());
         self.rows.insert(key::serial(&record.serial).into(), record.leaf_index.encode().into());
@@ -112,13 +113,14 @@ impl CaLogView {
             }
             Ok(())
         })?;
-        // Users and hosts have the longest lifetimes. A workload that is left out gets a new certificate from its host.
+        // The lineages that expire last are kept, which favours users and hosts. A workload that is left out gets a new
+        // certificate from its host.
         let mut lineages: Vec<_> = lineages.into_values().collect();
         lineages.sort_by_key(|(_, record)| Reverse(record.not_after));
         for (expiry, record) in lineages.into_iter().take(LINEAGES_MAX) {
             checkpoint.add_record(expiry, record);
         }
-        // Read last, so that no row names an entry beyond the tree.
+        // The tree head is read last, so that no row of the checkpoint names an entry beyond the tree.
         checkpoint.head = view::head(&self.engine())?.encode();
         Ok(checkpoint)
     }

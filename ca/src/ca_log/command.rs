@@ -113,15 +113,15 @@ pub struct PrepareCa {
     pub issuer_key_id: [u8; 20],
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
-    /// `None` for a self-signed CA.
+    /// The details of a plugged-in CA. `None` for a self-signed CA.
     pub plugged_in: Option<PluggedInCa>,
     /// The issuing key.
     pub sealed_key: Bytes,
     /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::newer_on_disk`.
     pub sealed_active_key: Bytes,
-    /// Whether an administrator requested it.
+    /// Whether an administrator requested the rotation.
     pub requested: bool,
-    /// The administrator who requested it, or why it was due.
+    /// The administrator who requested the rotation, or why it was due.
     pub reason: String,
 }
 
@@ -130,20 +130,20 @@ pub struct PrepareCa {
 pub struct AdvanceRotation {
     /// The proposer's clock.
     pub time: Time,
-    /// The identifier of its issuing key.
+    /// The identifier of the issuing key of the CA that takes the step.
     pub issuer_key_id: [u8; 20],
     /// The step.
     pub step: RotationStep,
-    /// The administrator who requested it, or why it was due.
+    /// The administrator who requested the step, or why it was due.
     pub reason: String,
 }
 
 /// A step of a CA rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    /// It issues the certificates. The one that did so until now becomes old.
+    /// The CA starts to issue the certificates. The CA that did so until now becomes old.
     Activate,
-    /// It is no longer trusted.
+    /// The CA is no longer trusted.
     Remove,
 }
 
@@ -176,7 +176,7 @@ pub struct DeleteToken {
 pub struct Issue {
     /// The proposer's clock.
     pub time: Time,
-    /// The identifier of the issuing key that will sign it.
+    /// The identifier of the issuing key that will sign the certificate.
     pub issuer_key_id: [u8; 20],
     /// How the caller is authenticated.
     pub caller: Caller,
@@ -222,16 +222,16 @@ pub enum Caller {
 /// The pod that a service account token is bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttestedPod {
-    /// Its name, in the namespace of the identity.
+    /// The pod's name, in the namespace of the identity.
     pub name: String,
-    /// Its `metadata.uid`.
+    /// The pod's `metadata.uid`.
     pub uid: String,
-    /// Its node; empty if the token names none.
+    /// The pod's node; empty if the token names none.
     pub node: String,
 }
 
 impl AttestedPod {
-    /// The labels of its certificates.
+    /// The labels of the pod's certificates.
     pub(super) fn labels(&self) -> Labels {
         let labels = [(pod::NAME_LABEL, &self.name), (pod::UID_LABEL, &self.uid), (pod::NODE_LABEL, &self.node)];
         labels.map(|(key, value)| (key.to_owned(), value.clone())).into()
@@ -245,7 +245,7 @@ pub struct AttestedWorkload {
     pub proxy: SpiffeId,
     /// The serial number of the proxy's certificate.
     pub serial: [u8; 16],
-    /// The registration entry that allows it, `NAMESPACE/NAME`. The proposing member has checked it.
+    /// The registration entry that allows the identity, `NAMESPACE/NAME`. The proposing member has checked it.
     pub entry: String,
     /// The selectors from the proxy's workload attestation.
     pub selectors: Vec<String>,
@@ -273,7 +273,7 @@ impl CaLogCommand {
         }
     }
 
-    /// Whether it changes which certificates are trusted: CAs or revocations.
+    /// Whether the command changes which certificates are trusted: CAs or revocations.
     pub(super) fn changes_trust_bundle(&self) -> bool {
         matches!(self, Self::CaInit(_) | Self::PrepareCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
     }
@@ -510,9 +510,10 @@ pub(crate) const PARENTS_MAX: usize = 5;
 /// What a plugged-in CA has beyond a self-signed one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PluggedInCa {
-    /// They are recorded, so that the bytes of a certificate do not depend on a member's X.509 parser.
+    /// What certificates say about this CA as their issuer. The fields are recorded, so that the bytes of a certificate
+    /// do not depend on a member's X.509 parser.
     pub(crate) fields: IssuerFields,
-    /// The certificates from its issuer up to the external root, DER. Empty if it is that root.
+    /// The certificates from the CA's issuer up to the external root, DER. Empty if the CA is that root.
     pub(crate) parents: Vec<Bytes>,
 }
 
@@ -522,9 +523,9 @@ pub struct PendingCsr {
     /// The proposer's clock.
     pub(crate) time: Time,
     pub(crate) key_id: KeyId,
-    /// Encrypted with the members' shared secret.
+    /// The CA's private key, encrypted with the members' shared secret.
     pub(crate) sealed_key: Bytes,
-    /// PKCS#10, DER.
+    /// The CSR, as PKCS#10 in DER.
     pub(crate) csr: Bytes,
 }
 
@@ -573,7 +574,7 @@ pub struct Revoke {
     pub target: RevocationTarget,
     /// The reason that the administrator gave.
     pub reason: String,
-    /// The SPIFFE ID of the administrator who requested it.
+    /// The SPIFFE ID of the administrator who requested the revocation.
     pub administrator: String,
     /// The entries of the certificates that the proposer has found.
     pub found: Vec<LeafIndex>,

@@ -62,7 +62,8 @@ impl CaLog {
         let allowed = match &issue.caller {
             Caller::Internal => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Rejection::CertificateRevoked),
-            // Without its serial number, the CA log cannot determine whether the certificate is revoked.
+            // A caller that names no serial number is rejected once any certificate is revoked, because the CA log
+            // cannot tell whether the caller's certificate is.
             Caller::Svid(_) if self.has_revoked()? => Err(Rejection::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
@@ -72,7 +73,8 @@ impl CaLog {
             }
             // No configuration can make a workload one of the cluster's own members or administrators.
             Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
-            // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
+            // A pod or an OIDC token gets no identity in a reserved namespace, such as a host's. A user of Kubernetes
+            // may choose any name for a namespace.
             Caller::Pod(_) | Caller::Jwt(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
             Caller::AttestedWorkload(_) | Caller::Pod(_) | Caller::Jwt(_) => Ok(()),
             Caller::Token(hash) => match self.token(hash)? {

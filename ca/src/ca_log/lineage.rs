@@ -27,32 +27,34 @@ use crate::{codec::DecodeError, profile::Serial};
 
 /// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
 const DELEGATORS_MAX: usize = 4;
-/// See the module.
+/// The key of a certificate with descendants is retained for this many of its lifetimes, so that revoking the key still
+/// finds them.
 const KEY_LIFETIMES: u32 = 30;
 
 impl IssuedRecord {
-    /// See [`Lineage::delegators`].
+    /// The hosts and proxies through which this certificate was obtained: see [`Lineage::delegators`].
     pub fn delegators(&self) -> &[Delegator] {
         &self.lineage.delegators
     }
 
-    /// The joined host that it belongs to or descends from.
+    /// The joined host that this certificate belongs to or descends from.
     pub fn host(&self) -> Option<&SpiffeId> {
         let first = self.delegators().first().map_or(&self.spiffe_id, |delegator| &delegator.spiffe_id);
         first.host().map(|_| first)
     }
 
-    /// The host that obtained it by a `HostGrant`, without a proxy in between.
+    /// The host that obtained this certificate by a `HostGrant`, without a proxy in between.
     pub fn granted_to(&self) -> Option<&SpiffeId> {
         self.host().filter(|_| self.delegators().len() == 1)
     }
 
-    /// Its lineage, if `target` names its key. [`named_by`] finds only the keys of certificates with descendants.
+    /// This certificate's lineage, if `target` names its key. [`named_by`] finds only the keys of certificates with
+    /// descendants.
     pub(super) fn lineage_with_key(&self, target: &RevocationTarget) -> Option<LineageId> {
         (*target == RevocationTarget::Key(self.spki_hash)).then(|| lineage_id(&self.serial))
     }
 
-    /// Whether it belongs to one of `lineages`, or was delegated by one.
+    /// Whether this certificate belongs to one of `lineages`, or was delegated by one.
     pub(super) fn descends_from(&self, lineages: &BTreeSet<LineageId>) -> bool {
         let mut serials = self.delegators().iter().map(|delegator| &delegator.serial).chain([&self.serial]);
         serials.any(|serial| lineages.contains(&lineage_id(serial)))
@@ -65,7 +67,7 @@ pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSe
         RevocationTarget::Serial(serial) => Ok([lineage_id(serial)].into()),
         RevocationTarget::Serials(serials) => Ok(serials.iter().map(lineage_id).collect()),
         RevocationTarget::Key(hash) => {
-            // With a limit, an attacker could hide the first use of the key among many later ones.
+            // All uses of the key are read. With a limit, an attacker could hide the first use among many later ones.
             let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
             let of_row = |row: &Bytes| Ok(lineage_id(row.last_chunk().ok_or(DecodeError("key of a parent"))?));
             uses.iter().map(of_row).collect()
@@ -75,7 +77,7 @@ pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSe
 }
 
 impl Caller {
-    /// Whether its certificate for `id` can renew itself.
+    /// Whether the certificate that this caller gets for `id` can renew itself.
     pub(crate) fn gets_renewable(&self, id: &SpiffeId) -> bool {
         match self {
             // A proxy attests its workload again for each certificate.

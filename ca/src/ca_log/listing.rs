@@ -25,9 +25,9 @@ pub struct IssuedQuery {
     pub limit: usize,
     /// Only certificates of earlier entries: [`IssuedPage::next`] of the previous page.
     pub before: Option<LeafIndex>,
-    /// Only this namespace, unless it is empty.
+    /// The namespace to list. Empty for all.
     pub namespace: String,
-    /// Only this service account, unless it is empty.
+    /// The service account to list. Empty for all.
     pub service_account: String,
 }
 
@@ -38,7 +38,7 @@ pub struct ListedCertificate {
     pub record: IssuedRecord,
     /// The caller; `None` if the entry is no longer stored.
     pub caller: Option<Caller>,
-    /// Why it is not valid any more, if it was revoked.
+    /// The revocation, if the certificate was revoked.
     pub revocation: Option<Revocation>,
 }
 
@@ -92,7 +92,8 @@ impl CaLogView {
     pub fn list_issued(&self, query: &IssuedQuery) -> Result<IssuedPage, CaLogError> {
         let engine = self.engine();
         let now = head(&engine)?.time;
-        // The next prefix cannot be the end: it is the whole key of another row, at which the search would stop.
+        // The scan ends just below the next kind's prefix. That prefix cannot be the end, because it is the whole key
+        // of another row, at which the search would stop.
         let end = query.before.map_or_else(|| vec![key::ISSUED, u8::MAX], key::issued);
         let mut page = IssuedPage::default();
         let mut rows = 0;

@@ -30,7 +30,8 @@ impl CaLog {
             self.rows.delete(batch, key::after_time(&expiry).to_vec());
             self.rows.delete(batch, expiry.to_vec());
         }
-        // The certificates that have expired together with their CA are renewed by their records.
+        // The records of certificates that expired together with their CA are kept, because those certificates are
+        // renewed by their records.
         let ca_expiries =
             self.trusted_cas()?.into_iter().filter(|ca| ca.has_expired(time)).map(|ca| ca.issuer_not_after);
         for expiry in
@@ -50,7 +51,8 @@ impl CaLog {
     fn delete_issued(&mut self, batch: &mut Batch, leaf_index: LeafIndex) -> Result<(), CaLogError> {
         let Some(row) = self.rows.get(&key::issued(leaf_index))? else { return Ok(()) };
         let record = IssuedRecord::decode(&row)?;
-        // The row may belong to a later certificate for the same request.
+        // The idempotency row of the request is deleted only if it names this certificate. It may belong to a later one
+        // for the same request.
         let request = key::request(&record.request);
         if self.rows.get(&request)?.as_deref() == Some(&leaf_index.encode()[..]) {
             self.rows.delete(batch, request);

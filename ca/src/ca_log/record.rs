@@ -23,7 +23,7 @@ const NO_TOKEN: [u8; 16] = [0; 16];
 /// The CA log's record of an issued certificate. It is deleted an hour after the certificate expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuedRecord {
-    /// The CA log entry that issued it.
+    /// The CA log entry that issued the certificate.
     pub leaf_index: LeafIndex,
     /// The command's index in the replicated log.
     pub log_index: u64,
@@ -34,19 +34,19 @@ pub struct IssuedRecord {
     /// SHA-256 of the public key's `SubjectPublicKeyInfo`.
     pub spki_hash: [u8; 32],
     pub(super) request: RequestId,
-    /// The identifier of the key that signs it.
+    /// The identifier of the key that signs the certificate.
     pub issuer_key_id: [u8; 20],
-    /// Its `notBefore`.
+    /// The certificate's `notBefore`.
     pub not_before: Time,
-    /// Its `notAfter`.
+    /// The certificate's `notAfter`.
     pub not_after: Time,
     /// The to-be-signed bytes, DER.
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
-    /// The join token that it was issued for, or that a certificate before it was.
+    /// The join token for which this certificate or one of its ancestors was issued.
     pub token: Option<TokenId>,
-    /// What it descends from.
+    /// What the certificate descends from.
     pub lineage: Lineage,
 }
 
@@ -108,7 +108,8 @@ fn read_tbs(input: &mut Reader<'_>) -> Result<Bytes, DecodeError> {
 pub struct Lineage {
     /// The certificate that authenticated the request.
     pub parent: Option<[u8; 16]>,
-    /// The host or proxy that obtained the lineage's first certificate, after its own delegators.
+    /// The hosts and proxies that obtained the lineage's first certificate on behalf of a workload. Each is listed
+    /// after its own delegators.
     pub delegators: Vec<Delegator>,
     /// Whether the certificate can renew itself.
     pub is_renewable: bool,
@@ -117,7 +118,7 @@ pub struct Lineage {
 /// The certificate of a host or proxy that has obtained another one for a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delegator {
-    /// Its identity.
+    /// The identity of the host or proxy.
     pub spiffe_id: SpiffeId,
     pub(super) serial: Serial,
     pub(super) leaf_index: LeafIndex,
@@ -125,7 +126,7 @@ pub struct Delegator {
 
 impl Lineage {
     pub(super) fn write(&self, out: &mut Writer) {
-        // No serial number is zero.
+        // Zeros stand for a missing parent, because no serial number is zero.
         out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
         out.list(&self.delegators, |out, delegator| {
             out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.leaf_index.get())
@@ -267,7 +268,7 @@ pub(super) mod key {
         join(PARENT_KEY, &[hash, serial])
     }
 
-    /// `row`: the result of [`parent_key`].
+    /// The key of a parent key's row in the index by expiry time. `row` is the result of [`parent_key`].
     pub(in crate::ca_log) fn parent_key_expiry(expires: Time, row: &[u8]) -> Vec<u8> {
         join(PARENT_KEY_EXPIRY, &[&expires.get().to_be_bytes(), row])
     }

@@ -41,7 +41,7 @@ const FOUND_MAX: usize = 50_000;
 const PAGE: usize = 1000;
 
 impl RevocationTarget {
-    /// `lineages`: see [`lineage::named_by`].
+    /// Whether the revocation target covers this certificate. For `lineages`, see [`lineage::named_by`].
     fn matches(&self, record: &IssuedRecord, lineages: &BTreeSet<LineageId>) -> bool {
         if record.descends_from(lineages) {
             return true;
@@ -59,7 +59,7 @@ impl RevocationTarget {
 /// The CA log's record of a revocation, as long as one of its certificates has not expired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocation {
-    /// When it was recorded.
+    /// When the revocation was recorded.
     pub time: Time,
     /// The reason that the administrator gave.
     pub reason: String,
@@ -93,9 +93,9 @@ impl Revocation {
 pub(crate) struct RevokedCertificate {
     pub(crate) serial: Serial,
     pub(crate) issuer_key_id: KeyId,
-    /// When it was revoked.
+    /// When the certificate was revoked.
     pub(crate) time: Time,
-    /// The entry that revoked it.
+    /// The CA log entry that revoked the certificate.
     pub(crate) leaf_index: LeafIndex,
 }
 
@@ -173,7 +173,8 @@ impl CaLog {
             && revoke.found.is_sorted_by(|left, right| left < right);
         require_valid("revocation", is_well_formed)?;
         let exists = match &revoke.target {
-            // The members could not get another one, and no proxy would accept them.
+            // The servers' identity cannot be revoked: the members could not get another one, and no proxy would accept
+            // them.
             RevocationTarget::Identity(id) if is_server(id) => return Err(Rejection::ServersRevoked.into()),
             RevocationTarget::Key(_) => true,
             target if !self.tokens_to_revoke(target)?.is_empty() => true,
@@ -194,11 +195,12 @@ impl CaLog {
                 matching.push(record);
             }
         })?;
-        // Those that are revoked already keep their first revocation.
+        // Certificates that are revoked already keep their first revocation.
         let mut all = Vec::with_capacity(matching.len());
         let trusted_cas = self.trusted_cas()?;
         for record in matching {
-            // An expired certificate of a restored backup represents its renewals.
+            // An expired certificate of a restored backup still counts, because it stands for its renewals, of which
+            // the CA log has no record.
             let is_in_use = record.not_after > time
                 || trusted_cas.iter().any(|ca| ca.has_expired_with(&record, time))
                 || self.rows.get(&key::restored(&record.serial))?.is_some();

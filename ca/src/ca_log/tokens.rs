@@ -20,13 +20,13 @@ const ROWS_MAX: usize = 10_000;
 /// A join token that can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnusedToken {
-    /// Its ID.
+    /// The token's ID.
     pub id: TokenId,
-    /// The identity that it is for.
+    /// The identity that the token is for.
     pub spiffe_id: SpiffeId,
     /// The labels that a workload with the token must have.
     pub labels: Labels,
-    /// When it expires.
+    /// When the token expires.
     pub expires: Time,
 }
 

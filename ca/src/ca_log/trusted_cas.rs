@@ -42,11 +42,11 @@ pub(super) const TTL_MIN: Duration = Duration::from_mins(1);
 /// The phase of a CA in a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaPhase {
-    /// Its root is trusted. It issues nothing yet.
+    /// The CA's root is trusted, but the CA issues nothing yet.
     Prepared,
-    /// It issues the certificates.
+    /// The CA issues the certificates.
     Active,
-    /// Another one issues. Its certificates are valid.
+    /// Another CA issues now. This CA's certificates are still valid.
     Old,
 }
 
@@ -61,15 +61,15 @@ pub struct TrustedCa {
     pub issuer_key_id: [u8; 20],
     /// When the issuing certificate or one above it expires.
     pub issuer_not_after: Time,
-    /// `None` for a self-signed CA.
+    /// The details of a plugged-in CA. `None` for a self-signed CA.
     pub plugged_in: Option<PluggedInCa>,
-    /// Its rotation phase.
+    /// The CA's phase in a rotation.
     pub phase: CaPhase,
-    /// When that began.
+    /// When the current phase began.
     pub since: Time,
-    /// The CA log entry that prepared it.
+    /// The CA log entry that prepared this CA.
     pub leaf_index: LeafIndex,
-    /// Whether an administrator requested it. Otherwise it was due.
+    /// Whether an administrator requested this CA. If not, an automatic rotation was due.
     pub requested: bool,
     /// The issuing key, encrypted. Empty for the first CA, until there is a second one: members have it on disk.
     pub(crate) sealed_key: Bytes,
@@ -91,18 +91,20 @@ impl TrustedCa {
     /// Whether this is a plugged-in CA that has expired, and has thereby cut the lifetime of the certificate short.
     /// Such a certificate can still be renewed and revoked, until the CA is removed.
     pub(crate) fn has_expired_with(&self, record: &IssuedRecord, now: Time) -> bool {
-        // The holder's clock may be ahead. In its last minute, the CA issues nothing anyway.
+        // The CA counts as expired a minute early, because the holder's clock may be ahead. In its last minute, the CA
+        // issues nothing anyway.
         self.has_expired(now.saturating_add(TTL_MIN))
             && record.issuer_key_id == self.issuer_key_id
             && record.not_after == self.issuer_not_after
     }
 
-    /// A self-signed CA never expires, because it is rotated in time.
+    /// Whether this is a plugged-in CA that has expired. A self-signed CA never expires, because it is rotated in time.
     pub(crate) fn has_expired(&self, now: Time) -> bool {
         self.plugged_in.is_some() && self.issuer_not_after < now
     }
 
-    /// Whether no member has its key: the CA log was restored from a backup that is older than the next CA.
+    /// Whether no member has this CA's key, because the CA log was restored from a backup that is older than the next
+    /// CA.
     pub(crate) fn is_key_lost(&self) -> bool {
         self.phase == CaPhase::Old && self.sealed_key.is_empty()
     }
@@ -151,7 +153,7 @@ impl CaLogView {
         loop {
             let page = self.list_issued(&query)?;
             for ListedCertificate { record, caller, revocation } in page.certificates {
-                // A renewal comes before the certificate that it renews.
+                // The list is newest first, so a renewal is seen before the certificate that it renews.
                 if let Some(Caller::Certificate(_, replaced)) = caller {
                     renewed.insert(replaced);
                 }
@@ -188,8 +190,8 @@ impl CaLog {
         else {
             return Ok(Err(Rejection::WrongIssuer));
         };
-        // Only an administrator can replace an expired plugged-in CA, and needs a server for that. Both verify by its
-        // trust anchor.
+        // An expired plugged-in CA still issues short-lived certificates to servers and users, because an administrator
+        // needs a server to replace it. Both verify each other by the CA's trust anchor.
         let now = issue.time.max(self.head.time);
         let not_after = if ca.has_expired(now.saturating_add(TTL_MIN)) && is_system(&issue.spiffe_id) {
             now.saturating_add(RECOVERY_TTL)
@@ -342,7 +344,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
         out.bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.byte(phase).time(*since).u64(leaf_index.get()).byte((*requested).into()).bytes(sealed_key)
     });
-    // The plugged-in CAs follow the list, each with its index in it.
+    // In the encoded row, the details of plugged-in CAs follow the list of CAs, each with its index in that list.
     for (index, one) in (0..).zip(trusted_cas) {
         if let Some(plugged_in) = &one.plugged_in {
             plugged_in.write(out.byte(index));

@@ -68,7 +68,7 @@ pub(super) fn find_entry(
     identity: &SpiffeId,
     selectors: &[String],
 ) -> Result<String, Status> {
-    // A proxy exits after a denial.
+    // A member that has not read the configuration returns a retryable error, because a proxy exits after a denial.
     if !policy.is_ready() {
         return Err(Status::unavailable("this member has not read the mesh's configuration yet"));
     }

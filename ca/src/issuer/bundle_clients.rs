@@ -18,7 +18,7 @@ const PUBLICATION_TIME: Duration = REFRESH_HINT.saturating_mul(3);
 const IDLE_TIME: Duration = Duration::from_hours(1);
 
 impl Issuer {
-    /// To be called for each request to the SPIFFE bundle endpoint.
+    /// Notes that a client has fetched the SPIFFE bundle. Call it for each request to that endpoint.
     pub fn note_bundle_fetch(&self) {
         *self.bundle_fetched.lock() = Some(Time::now());
     }

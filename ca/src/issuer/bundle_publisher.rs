@@ -28,7 +28,7 @@ pub async fn publish_trust_bundle<T: Send + Sync + 'static>(
     let mut last = read(&issuer).await?;
     apply(&last, &credentials)?;
     let (sender, receiver) = watch::channel(encode(&last));
-    // Its failure is fatal: without it, revoked certificates would stay valid.
+    // A failure of this task stops the member, because revoked certificates would stay valid without it.
     tasks.spawn("revocations", async move {
         let mut backoff = RETRY;
         while changes.changed().await.is_ok() {

@@ -9,7 +9,7 @@ use crate::ca_log::IssuedRecord;
 /// An issued certificate and its chain, DER.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The CA log's record of it.
+    /// The CA log's record of the certificate.
     pub record: IssuedRecord,
     /// The certificate itself.
     pub leaf: Bytes,

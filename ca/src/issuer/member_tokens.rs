@@ -40,7 +40,7 @@ impl Issuer {
 
     /// Marks a member token as used without adding a member, unless a member has used it meanwhile.
     async fn revoke_member_token(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
-        // A nonce that no member can replay.
+        // The nonce is random, so that no joining member can repeat this request as its own.
         let nonce = JoinToken::random()?.hash();
         let token_use = UseMemberToken { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
         match self.log.propose(CaLogCommand::UseMemberToken(token_use)).await? {

@@ -61,7 +61,8 @@ impl Issuer {
                 "claims_supported": ["iss", "sub", "aud", "exp", "iat"],
             }),
             OidcDocument::Keys => {
-                // A member that has just joined would publish no key, and verifiers would cache that.
+                // The request fails until this member knows the CA. A member that has just joined would otherwise
+                // publish an empty JWKS, and verifiers would cache it.
                 self.ca_init()?;
                 self.note_bundle_fetch();
                 let ca = self.ca.clone();

@@ -57,7 +57,7 @@ impl Issuer {
     ) -> Result<Option<IssuedRecord>, IssueError> {
         let trusted = self.ca_log.trusted_cas()?;
         let has_expired = |record: &IssuedRecord| trusted.iter().any(|ca| ca.has_expired_with(record, Time::now()));
-        // An old key of a user may be anywhere, and no traffic depends on it.
+        // Users cannot renew in this way: an old key of a user may be anywhere, and no traffic depends on it.
         let record = self.ca_log.record(serial)?.filter(|record| record.spiffe_id.user().is_none());
         let Some(record) = record.filter(has_expired) else { return Ok(None) };
         let _permit = self.acquire_permit()?;

@@ -22,16 +22,16 @@ pub(crate) struct Proof {
 pub(crate) struct InclusionProof {
     /// The leaf index of the entry.
     pub(crate) leaf_index: LeafIndex,
-    /// Its bytes, whose hash is the leaf.
+    /// The bytes of the entry, whose hash is the leaf.
     pub(crate) entry: Bytes,
-    /// The audit path from it to the root.
+    /// The audit path from the leaf to the root.
     pub(crate) path: Vec<[u8; 32]>,
 }
 
 /// Who asks for a proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verifier {
-    /// It may see every entry.
+    /// An administrator, who may see every entry.
     Administrator,
     /// A peer cluster. It sees only the entries of workloads, because the others name this cluster's users and hosts.
     Peer,

@@ -36,7 +36,7 @@ enum Requester {
 /// The token buckets of all callers.
 pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
-    /// Seconds for which the CA log keeps records.
+    /// Limits each caller's records in the CA log. A certificate costs the seconds for which its record is kept.
     records: Mutex<RateLimiter<Requester>>,
 }
 

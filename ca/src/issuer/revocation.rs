@@ -12,9 +12,9 @@ use crate::{
 /// What a revocation has invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevocationCounts {
-    /// Certificates that were valid.
+    /// The number of revoked certificates that were still valid.
     pub certificates: u32,
-    /// Join tokens that were not used yet.
+    /// The number of revoked join tokens that were not used yet.
     pub tokens: u32,
 }
 

@@ -58,7 +58,7 @@ pub enum LaggingProxiesError {
     Member {
         /// The member's name.
         name: String,
-        /// What is wrong with it, such as "does not respond".
+        /// What is wrong with the member, such as "does not respond".
         problem: String,
     },
     /// This member cannot query the peer clusters now, or some of them lack the root.
@@ -149,7 +149,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             Ok::<_, IssueError>(None)
         };
         let problem = match step.await {
-            // Another member won the race.
+            // Another member has taken this step first.
             Ok(None) | Err(IssueError::Rejected(Rejection::StepAlreadyDone | Rejection::RotationInProgress)) => {
                 continue;
             }
@@ -206,7 +206,7 @@ impl Issuer {
             self.run_blocking(move || ca.newer_on_disk(&keys, &active, Time::now()))
         };
         if find(self.ca_init()?).await??.is_some() {
-            // This member may only be behind.
+            // The CA log may lack the newer CA only because this member is behind, so it catches up and looks again.
             self.log.read_barrier().await?;
             if let Some(new) = find(self.ca_init()?).await?? {
                 let later = new.issuer_key_id;
@@ -343,7 +343,8 @@ impl Issuer {
 
     /// Why the active CA must be rotated now; `None` if it need not.
     pub(crate) fn is_due(&self, active: &TrustedCa) -> Option<String> {
-        // External verifiers depend on its root, so only another certificate under that root replaces it.
+        // A plugged-in CA is never rotated to a self-signed one automatically. External verifiers depend on its root,
+        // so only another certificate under that root replaces it.
         if active.plugged_in.is_some() {
             return None;
         }

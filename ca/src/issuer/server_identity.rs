@@ -38,9 +38,9 @@ pub struct ServerIdentity {
     pub issuer: Arc<Issuer>,
     /// The certificate's IP SANs.
     pub addresses: Vec<IpAddr>,
-    /// Its DNS SANs.
+    /// The certificate's DNS SANs.
     pub names: Vec<String>,
-    /// Its lifetime.
+    /// The certificate's lifetime.
     pub ttl: Duration,
 }
 
@@ -84,7 +84,8 @@ impl ServerIdentity {
         loop {
             // A revoked certificate is rotated immediately.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
-            // The expiry of a plugged-in CA can shorten it.
+            // The lifetime is read from the certificate, because the expiry of a plugged-in CA can make it shorter than
+            // `ttl`.
             let lifetime = credentials.svid().map_or(self.ttl, |svid| svid.validity().lifetime());
             let is_fresh = issued.elapsed() < lifetime / 2 && !credentials.is_revoked();
             if is_fresh && self.is_signed_by_oldest_ca(&credentials) {

@@ -32,14 +32,15 @@ impl Issuer {
 
     /// The current roots and revocation lists. Blocks: do not call it on an async worker.
     pub fn trust_bundle(&self) -> Result<TrustBundleSnapshot, IssueError> {
-        // Read first, so that the rest is at least as new.
+        // The version is read first, so that the roots and revocations are at least as new as it says.
         let version = self.ca_log.tree_head()?.size;
         let mut trusted_cas = self.ca_log.trusted_cas()?;
         // The first root is that of the active CA, so that workloads renew the certificates of other CAs.
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let mut revoked = self.ca_log.revoked()?;
-        // After a restore, the entry for a removed CA's certificate may cover a renewal by a later CA.
+        // The revocations of a removed CA's certificates move to the active CA's CRL. After a restore, such an entry
+        // may cover a renewal by a later CA.
         if let Some(active) = trusted_cas.first() {
             for entry in &mut revoked {
                 if trusted_cas.iter().all(|ca| ca.issuer_key_id != entry.issuer_key_id) {

@@ -36,7 +36,7 @@ impl Kek {
         Self::parse(&content, path)
     }
 
-    /// `path` is for the error.
+    /// Parses the content of a key file. `path` is only for the error message.
     pub(super) fn parse(content: &[u8], path: &Path) -> Result<Self, CaError> {
         let of = |bytes: &[u8]| bytes.try_into().ok().map(|key| Self(Arc::new(Zeroizing::new(key))));
         let decoded = || of(&Zeroizing::new(STANDARD.decode(content.trim_ascii()).ok()?));
@@ -61,7 +61,7 @@ impl Kek {
         Ok([MAGIC, &nonce, &sealed].concat())
     }
 
-    /// `None` unless this key has encrypted the value under this name.
+    /// Decrypts a value. `None` unless this key has encrypted it under this name.
     pub(super) fn unseal(&self, name: &str, value: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let (nonce, sealed) = value.strip_prefix(MAGIC)?.split_first_chunk::<NONCE_BYTES>()?;
         let mut plain = Zeroizing::new(sealed.to_vec());
@@ -81,12 +81,12 @@ impl Kek {
 pub struct ExternalKeks(pub Vec<Kek>);
 
 impl ExternalKeks {
-    /// Whether the flag was not given.
+    /// Whether there are no keys, because `--kek-file` was not given.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Encrypts a value that is stored in plaintext without the flag. Without a key, it returns the value.
+    /// Encrypts a value with the first key. Without `--kek-file`, it returns the value in plaintext.
     pub fn seal(&self, name: &str, plain: &[u8]) -> Result<Zeroizing<Vec<u8>>, CaError> {
         self.0.first().map_or_else(|| Ok(plain.to_vec()), |kek| kek.seal(name, plain)).map(Zeroizing::new)
     }

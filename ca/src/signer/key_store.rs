@@ -40,7 +40,7 @@ pub(super) const LIFETIME: Duration = DAY.saturating_mul(3650);
 /// How far `notBefore` is backdated, to tolerate clock skew.
 pub(super) const BACKDATE: Duration = Duration::from_mins(3);
 
-/// Release 0.4.0 has kept the root key in this file.
+/// The file in which release 0.4.0 kept the root key.
 const ROOT_KEY: &str = "root.key.sealed";
 const ISSUING_KEY: &str = "issuing.key.sealed";
 /// The secret that all members share.
@@ -82,7 +82,8 @@ pub struct KeyStore {
 }
 
 impl KeyStore {
-    /// `dir`: the directory of the encrypted keys. `local_kek`: the file of the local key-encryption key.
+    /// Creates a key store in `dir`, the directory of the encrypted keys. `local_kek` is the file of the local
+    /// key-encryption key.
     pub fn new(dir: PathBuf, local_kek: PathBuf) -> Self {
         Self { dir, local_kek, external: ExternalKeks::default() }
     }
@@ -116,7 +117,8 @@ impl KeyStore {
             }
             sync_dir(directory)?;
         }
-        // An interrupted `store_active` leaves a directory that it would use again. The CA log has that key, too.
+        // The directories of other CAs are deleted, because `store_active` would reuse one that an interrupted call has
+        // left. The CA log has that CA's key, too.
         self.remove_entries(|name, path| name == ROOT_KEY || (path.is_dir() && path != current))
     }
 
@@ -167,7 +169,8 @@ impl KeyStore {
     /// # Errors
     /// The disk's error. The keys of the earlier CA are still there then.
     pub(crate) fn store_active(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
-        // A new local key would not open the shared secret.
+        // The shared secret must be readable first. If the local key-encryption key were missing, a new one would be
+        // generated below, and could not decrypt that secret.
         self.shared_secret()?;
         let kek = self.sealing_kek()?;
         let directory = self.dir.join(const_hex::encode(active.issuer_key_id));
@@ -197,7 +200,7 @@ impl KeyStore {
         tls::write_private(&path, roots.as_bytes()).map_err(io_error(&path))
     }
 
-    /// `None` before the first rotation.
+    /// The roots of all trusted CAs, as saved on disk. `None` before the first rotation.
     pub(super) fn trusted_roots(&self) -> Result<Option<tls::TrustBundle>, CaError> {
         let path = self.dir.join(TRUSTED_ROOTS);
         if path.symlink_metadata().is_err() {

@@ -81,7 +81,8 @@ impl MemberCa {
             serial: &serial,
             issuer: &read(&self.ca_init.issuing)?.fields,
             not_before: now.saturating_sub(BACKDATE),
-            // The anchor outlives an expired plugged-in CA, which a recovery credential is needed to replace.
+            // The root limits the lifetime, and not the issuing certificate. A plugged-in CA's trust anchor outlives
+            // that CA, and a recovery credential is needed to replace an expired one.
             not_after: now.saturating_add(ttl).min(read(&self.ca_init.root)?.not_after),
             spiffe_id: id,
             dns: &[],

@@ -37,9 +37,9 @@ pub enum PlugInError {
     /// One certificate of the chain is unusable.
     #[error("the certificate \"{subject}\" {problem}")]
     Certificate {
-        /// Its subject.
+        /// The certificate's subject.
         subject: String,
-        /// What is wrong with it, and what would be right.
+        /// What is wrong with the certificate, and what would be right.
         problem: String,
     },
     /// The key has an unsupported type or size.
@@ -51,7 +51,7 @@ pub enum PlugInError {
     /// No key is given, and the certificate is not for that of the pending CSR.
     #[error("the chain is not for the pending CSR: have the output of 'meshstore identity csr' signed")]
     NotRequested,
-    /// A rotation replaces the key.
+    /// The mesh already has a CA with this key. A rotation must replace the key.
     #[error(
         "the mesh already has a CA with this key: a rotation needs a new key, such as that of 'meshstore identity csr'"
     )]
@@ -74,9 +74,9 @@ pub enum PlugInError {
 pub struct ExternalCa {
     /// The CA's certificate and the certificates above it, in any order.
     pub cert_chain: Bytes,
-    /// Empty for the topmost certificate of the chain.
+    /// The external root certificate. If it is empty, the topmost certificate of the chain is the root.
     pub root_cert: Bytes,
-    /// Empty for the key of the pending CSR.
+    /// The CA's private key. If it is empty, the key of the pending CSR is used.
     pub key: Bytes,
 }
 

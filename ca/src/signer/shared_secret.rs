@@ -27,7 +27,7 @@ pub(crate) struct SharedSecret(Zeroizing<[u8; SharedSecret::BYTES]>);
 impl SharedSecret {
     pub(crate) const BYTES: usize = 32;
 
-    /// `None` if the length is wrong.
+    /// Wraps the bytes of a secret. `None` if their length is wrong.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
     }

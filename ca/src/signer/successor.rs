@@ -50,7 +50,8 @@ impl CaSigner {
         now: Time,
     ) -> Result<Option<PrepareCa>, CaError> {
         let own = keys.ca_init()?;
-        // The root shows when the mesh got a CA. The certificate of a plugged-in one may be much older.
+        // CAs are ordered by their roots, whose `notBefore` shows when the mesh got them. The issuing certificate of a
+        // plugged-in CA may be much older.
         let not_before = |root: &[u8]| IssuerInfo::of(root).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
             || own.issuer_key_id == active.issuer_key_id
@@ -81,7 +82,7 @@ impl CaSigner {
     /// Stores the keys of the active CA on this member's disk.
     pub(crate) fn persist_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
         let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
-        // The first CA is on disk already, and never in the CA log alone.
+        // A CA without a key in the CA log is the first one, whose key is on disk already.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
         let key = self.key(&active.issuer_key_id).map_err(|error| match error {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),

@@ -49,7 +49,7 @@ impl Chain {
         };
         let has_key =
             |der: &&CertificateDer<'_>| parse(der).is_ok_and(|ca| key.is_some() && key_id(ca.public_key().raw) == key);
-        // If none has the key, the caller says why the first one does not fit.
+        // If no certificate has the key, the first one is used, and the caller reports why it does not fit.
         let first = given.iter().find(has_key).or(given.first()).ok_or(PlugInError::Malformed)?;
         let mut chain = Self { issuing: first.to_vec().into(), parents: Vec::new(), has_uri_constraints: false };
         let mut current = first;
@@ -92,7 +92,8 @@ impl Chain {
         for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
             match leaf.verify_for_usage(algorithms, &anchors, intermediates, now, usage, None, None) {
                 Ok(_) => {}
-                // webpki takes every URI constraint for violated.
+                // webpki treats every URI name constraint as violated, so `check_uri_constraints` has checked those
+                // instead.
                 Err(webpki::Error::NameConstraintViolation) if self.has_uri_constraints => {}
                 Err(error) => return Err(PlugInError::Unverifiable(error)),
             }
@@ -101,7 +102,7 @@ impl Chain {
     }
 }
 
-/// `below`: the number of CAs between this one and the leaves.
+/// Checks one CA certificate of the path. `below` is the number of CAs between it and the leaves.
 fn check_ca(ca: &X509Certificate<'_>, below: usize, now: Time) -> Result<(), PlugInError> {
     require(ca, ca.is_ca(), "is not a CA: it needs basicConstraints=CA:true")?;
     let usage = ca.key_usage().map_err(|_| PlugInError::Malformed)?;
@@ -121,7 +122,8 @@ fn check_ca(ca: &X509Certificate<'_>, below: usize, now: Time) -> Result<(), Plu
     require(ca, is_valid_long_enough, format!("is valid only until {not_after}: it needs at least two more minutes"))
 }
 
-/// Returns whether the CA has any. Source: RFC 5280, section 4.2.1.10.
+/// Checks that the CA's URI name constraints allow the trust domain. Returns whether it has any. Source: RFC 5280,
+/// section 4.2.1.10.
 fn check_uri_constraints(ca: &X509Certificate<'_>, trust_domain: &TrustDomain) -> Result<bool, PlugInError> {
     let Some(constraints) = ca.name_constraints().map_err(|_| PlugInError::Malformed)? else { return Ok(false) };
     let matches = |subtree: &GeneralSubtree<'_>| match subtree.base {
