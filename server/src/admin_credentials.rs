@@ -16,9 +16,11 @@ use tracing::warn;
 
 use crate::bootstrap::{admin_files, write_admin};
 
-/// It is shorter than the time for which a rotation keeps an unused CA, so the credentials move before that is removed.
+/// How often the credentials are checked. The interval is shorter than the time for which a rotation keeps an unused
+/// CA, so they are reissued before their CA is removed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Another member may have issued the certificate, by a clock that is ahead by this much.
+/// The tolerated clock skew when a certificate's lifetime is checked. Another member, whose clock is ahead, may have
+/// issued the certificate.
 const LIFETIME_MARGIN: Duration = Duration::from_mins(10);
 
 /// Runs until dropped. `own`: the server's credentials, which have the current roots.
@@ -38,11 +40,12 @@ pub(super) async fn keep_renewed(issuer: Arc<Issuer>, ttl: Duration, directory: 
     }
 }
 
-/// The bootstrap and release 0.4.0 write credentials that last for a year. Those are not fresh.
+/// Whether the credentials have the current roots, and a short-lived certificate in the first half of its lifetime. The
+/// bootstrap and release 0.4.0 write credentials that last for a year, which are never fresh.
 fn are_fresh(found: &Credentials, current: &TrustBundle, ttl: Duration, now: SystemTime) -> bool {
     let is_fresh = |validity: Validity| now < validity.half_life() && validity.not_after <= now + ttl + LIFETIME_MARGIN;
     let bundle = found.bundle();
-    // The file has the root of its own certificate first.
+    // The roots are compared in any order, because the file has the root of its own certificate first.
     bundle.roots().len() == current.roots().len()
         && current.roots().iter().all(|root| bundle.roots().contains(root))
         && found.svid().is_some_and(|svid| is_fresh(svid.validity()))

@@ -50,7 +50,7 @@ pub fn parse_name(name: &str) -> Option<(&str, SystemTime)> {
     Some((mesh, NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?.and_utc().into()))
 }
 
-/// Those of `names` that are backups of the same mesh as `newest`, and older. The newest of them is first.
+/// Selects the `names` that are backups of the same mesh as `newest`, and older. The newest of them is first.
 pub fn older_than(newest: &str, mut names: Vec<String>) -> Vec<String> {
     let mesh_of = |name: &str| parse_name(name).map(|(mesh, _)| mesh.to_owned());
     names.retain(|name| mesh_of(name).is_some() && mesh_of(name) == mesh_of(newest) && name.as_str() < newest);

@@ -106,7 +106,8 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
         existing
     } else {
         let policy = DefaultPolicy::default();
-        // An interrupted run may have written the policy, after the keys of the CA.
+        // If the CA's keys exist, an interrupted run may have written the default policy already, so its key is
+        // allowed.
         check_no_mesh_keys(&client, key_store.exists().then(|| policy.key())).await?;
         let trust_domain = match &settings.trust_domain {
             Some(named) => named.clone(),
@@ -196,7 +197,8 @@ pub(crate) async fn write_admin(issuer: &Issuer, ttl: Duration, directory: &Path
     let id = types::SpiffeId::admin(issuer.trust_domain()?);
     let admin = issuer.issue_internal(id, Vec::new(), Vec::new(), ttl).await?;
     let paths = admin_files(directory);
-    // The key first. A command that is renewing the earlier certificate then notices that it must not write its own.
+    // The key is written first. A command that is renewing the earlier certificate then sees the new key, and does not
+    // write its own certificate.
     write_private(&paths[1], admin.key_pem().as_bytes())?;
     write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
     let roots = tls::write_public(&paths[2], admin.certificate().roots_pem().as_bytes());

@@ -42,7 +42,8 @@ impl Budgets {
         Self { callers, signing, anonymous }
     }
 
-    /// `None` for a caller without a budget. `user` is the authenticated caller, if that is known.
+    /// Finds the budgets of a connection's caller. `None` for a caller without a budget. `user` is the authenticated
+    /// caller, if that is known.
     pub(super) fn of_connection(
         &self,
         peer: &PeerInfo,
@@ -57,11 +58,12 @@ impl Budgets {
                     self.anonymous.open(&format!("address {}", host_prefix(peer.addr.ip())), false, socket.cloned());
                 return Some(ConnectionBudgets { ordinary: budget.clone(), signing: budget });
             }
-            // A peer signs its own certificates, so it can have any number of identities.
+            // A peer cluster has one budget, because it signs its own certificates and can have any number of
+            // identities.
             Some(id) if is_federated => format!("peer {}", id.trust_domain()),
             Some(id) if id.is_administrator() || id.has_service_account(SYSTEM_NAMESPACE, "server") => return None,
             Some(id) if id.user().is_some() => format!("user {}", user.map_or_else(|| id.to_string(), Caller::name)),
-            // So can a host.
+            // A joined host shares one budget with its workloads, because it can have any number of identities, too.
             Some(id) => {
                 name_of(&ca_log.zip(peer.serial).and_then(|(log, serial)| log.host_of(&serial)).unwrap_or(id.clone()))
             }

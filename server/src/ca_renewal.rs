@@ -24,7 +24,7 @@ pub enum UpstreamCa {
     CertManager {
         /// The `issuerRef` of the requests.
         issuer: IssuerRef,
-        /// The lifetime that they ask for.
+        /// The lifetime that the requests ask for.
         duration: Duration,
     },
 }
@@ -44,7 +44,8 @@ impl Job for CaRenewal {
 
     async fn run_if_due(&mut self) -> anyhow::Result<()> {
         let Some(active) = self.issuer.ca_log().trusted_cas()?.pop().filter(is_due) else { return Ok(()) };
-        // Otherwise a PKI whose own CA expires soon would sign a useless intermediate each minute, for months.
+        // After a chain was refused, the job waits for a twentieth of the CA's remaining time. Otherwise a PKI whose
+        // own CA expires soon would sign a useless intermediate each minute, for months.
         if let Some((time, reason)) = &self.refused {
             ensure!(Time::now().since(*time) >= active.issuer_not_after.since(*time) / 20, "{reason}");
         }
@@ -67,8 +68,8 @@ impl Job for CaRenewal {
     }
 }
 
-/// A self-signed CA is replaced at once. A plugged-in CA is replaced after half of its time, which leaves the other
-/// half for retries.
+/// Whether the CA has to be renewed now. A self-signed CA is replaced at once. A plugged-in CA is replaced after half
+/// of its time, which leaves the other half for retries.
 fn is_due(newest: &TrustedCa) -> bool {
     let now = Time::now();
     newest.phase == CaPhase::Active

@@ -22,7 +22,7 @@ impl CertificateLog for IssuerCertificateLog {
     }
 
     fn is_revoked(&self, serial: &[u8; 16]) -> bool {
-        // A member whose CA log cannot be read stops.
+        // A read error can count as not revoked, because a member whose CA log cannot be read stops.
         self.0.ca_log().revocation(serial).is_ok_and(|revocation| revocation.is_some())
     }
 

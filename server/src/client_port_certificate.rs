@@ -27,7 +27,7 @@ const TTL: Duration = Duration::from_hours(60 * 24);
 pub(super) struct MeshCertificate(Arc<SetOnce<Credentials>>);
 
 impl MeshCertificate {
-    /// Starts the task that obtains and renews it. Fails without an issuer.
+    /// Starts the task that obtains and renews the certificate. Fails without an issuer.
     pub(super) fn start(
         member: &Member,
         issuer: Option<Arc<Issuer>>,
@@ -63,7 +63,7 @@ impl MeshCertificate {
         server.serve(Services { has_mesh_certificate: true, ..services }, listener, stop).await
     }
 
-    /// Runs until it is dropped, or the CA fails permanently.
+    /// Obtains the certificate and keeps it renewed. Runs until it is dropped, or the CA fails permanently.
     async fn renew(self, identity: ServerIdentity, member: member::Config, tasks: TaskGroup) -> anyhow::Result<()> {
         let keys = member.workload_ca_keys();
         let saved = load(&member, &identity.issuer);
@@ -74,7 +74,7 @@ impl MeshCertificate {
         };
         ca::publish_trust_bundle(Arc::clone(&identity.issuer), credentials.clone(), |_| (), &tasks).await?;
         self.0.set(credentials.clone())?;
-        // The addresses may have changed since it was saved.
+        // A saved certificate is replaced at once, because the member's addresses may have changed since it was saved.
         if is_saved && let Some(svid) = identity.first_certificate(&keys).await?.svid() {
             credentials.replace_svid(&svid)?;
         }

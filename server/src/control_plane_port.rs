@@ -53,7 +53,7 @@ use super::{
 const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
 /// How long a stopping member waits until backends have received the last telemetry.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it tries to release its locks. Without a quorum it cannot.
+/// How long a stopping member tries to release its leader election locks. Without a quorum it cannot.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
@@ -72,7 +72,8 @@ pub(super) struct ControlPlanePort {
     cipher: Cipher,
     /// The services of the store on this port: the one that lets members join, and the key browser.
     store_routes: Routes,
-    /// Set when the port opens, for the service that lets members join.
+    /// The `Directory` of servers, in which the service for joining members finds each member's control plane address.
+    /// It is set when the port opens.
     directory: Arc<OnceLock<Directory>>,
     supervisor: Supervisor,
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
@@ -84,7 +85,7 @@ pub(super) struct ControlPlanePort {
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
-    /// Set when the port opens, for its metrics.
+    /// The observer, whose metrics this port reports. It is set when the port opens.
     observed: Arc<OnceLock<Arc<Observer>>>,
     limits: ServerLimits,
     budgets: Budgets,
@@ -94,7 +95,8 @@ pub(super) struct ControlPlanePort {
 }
 
 impl ControlPlanePort {
-    /// `None` if the cluster has no trust domain. `pods` authenticates the pods that join as members.
+    /// Opens the control plane port. `None` if the cluster has no trust domain. `pods` authenticates the pods that join
+    /// as members.
     pub(super) fn open(
         member: &Member,
         settings: &Settings,

@@ -10,7 +10,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use member::WebUi;
 use tonic::body::Body;
 
-/// Metrics of the whole mesh, which ports for monitoring serve, too.
+/// The path prefix of the whole mesh's metrics. The listeners for monitoring serve it, too.
 const METRICS: &str = "/v1/prometheus/";
 
 /// The dashboard, once the control plane port is open.
@@ -21,9 +21,9 @@ pub(super) struct DashboardSite {
 }
 
 impl DashboardSite {
-    /// From now on, it is served.
+    /// Starts to serve the dashboard.
     pub(super) fn open(&self, dashboard: Dashboard) {
-        // There is one control plane port.
+        // Setting the dashboard cannot fail, because only the one control plane port does it.
         let _ = self.dashboard.set(dashboard);
     }
 

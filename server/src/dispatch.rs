@@ -46,7 +46,7 @@ const STREAMS: [&str; 10] = [
     "/meshstore.mesh.v1.Observe/Report",
     "/meshstore.mesh.v1.Workloads/Register",
 ];
-/// The same methods in the JSON gateway, after its version.
+/// The client-streaming and bidirectional methods of the JSON gateway, as the path after its version.
 const JSON_STREAMS: [&str; 2] = ["lease/keepalive", "watch"];
 /// The other methods and paths that wait for events. A method that is missing here gets only a few concurrent calls of
 /// a caller.
@@ -66,7 +66,7 @@ const LONG_LIVED: [&str; 14] = [
     "/v3electionpb.Election/Observe",
     "/v3lockpb.Lock/Lock",
 ];
-/// The same methods in the JSON gateway.
+/// The methods of the JSON gateway that wait for events.
 const JSON_LONG_LIVED: [&str; 3] = ["election/campaign", "election/observe", "lock/lock"];
 
 /// The services of a listener.
@@ -74,23 +74,24 @@ const JSON_LONG_LIVED: [&str; 3] = ["election/campaign", "election/observe", "lo
 pub(super) struct Services {
     pub(super) grpc: Option<GrpcService>,
     pub(super) http: Option<HttpService>,
-    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would
-    /// mistake a server of a federated trust domain for one of our own.
+    /// The service for clients of other trust domains, instead of `grpc` and `http`. Those compare service accounts
+    /// only, and would mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
-    /// For connections with the SNI [`STORE_SNI`], instead of all other services.
+    /// The services for connections with the SNI [`STORE_SNI`], instead of all other services.
     pub(super) store: Option<Arc<Self>>,
     /// The listener's clients are identities of the mesh, so [`control::authorize`] checks each request outside the
     /// dashboard.
     pub(super) has_mesh_certificate: bool,
-    /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
+    /// The dashboard, for a listener without `http`. If the listener also has `grpc`, only users get the dashboard, so
+    /// that no operator publishes that port.
     pub(super) dashboard: Option<dashboard::Dashboard>,
-    /// With it, every client gets the [`OidcDocument`]s.
+    /// The CA, if this listener serves the [`OidcDocument`]s to every client.
     pub(super) oidc_issuer: Option<Arc<Issuer>>,
-    /// With it, users are checked by [`Caller::authenticate`].
+    /// The CA log, if this listener checks users by [`Caller::authenticate`].
     pub(super) ca_log: Option<SharedCertificateLog>,
     /// Memory limit for one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
-    /// `None` for a store without a mesh.
+    /// The budgets of callers. `None` for a store without a mesh.
     pub(super) budgets: Option<Budgets>,
 }
 
@@ -110,7 +111,7 @@ impl Services {
         }
     }
 
-    /// `None` for a peer without a certificate of this mesh.
+    /// Authenticates the peer of a connection. `None` for a peer without a certificate of this mesh.
     fn authenticate(&self, peer: &PeerInfo) -> Result<Option<Caller>, Status> {
         let (Some(ca_log), Some(id), Some(serial)) = (&self.ca_log, &peer.spiffe_id, &peer.serial) else {
             return Ok(None);
@@ -171,12 +172,12 @@ impl Router for Services {
 #[derive(Clone, Debug)]
 pub(super) struct Dispatcher {
     services: Arc<Services>,
-    /// `None` for a caller without a budget.
+    /// The budgets of the connection's caller. `None` for a caller without a budget.
     budgets: Option<ConnectionBudgets>,
     /// The port serves the store as etcd would, to clients that are no identities of the mesh. Those have no budget.
     is_store_open: bool,
     peer: PeerInfo,
-    /// A later revocation closes the connection.
+    /// The caller, authenticated once for the connection. A later revocation closes the connection.
     caller: Result<Option<Caller>, Status>,
     secure: bool,
     /// The peer is a proxy that forwards its application's calls to the store.
@@ -186,11 +187,12 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Also adds the caller to the request, if that is a login.
+    /// Checks that the caller may make the request. If the caller is a login, it is also added to the request.
     fn authorize<B>(&self, request: &mut Request<B>) -> Result<(), Status> {
         let caller = match &self.caller {
             Ok(caller) => caller,
-            // A follower may have applied the certificate's entry since the connection was opened.
+            // A failed authentication is repeated, because a follower may have applied the certificate's entry since
+            // the connection was opened.
             Err(_) => &self.services.authenticate(&self.peer)?,
         };
         if let Some(login) = caller.as_ref().filter(|caller| caller.is_login()) {
@@ -238,7 +240,7 @@ enum Target {
 }
 
 impl Dispatcher {
-    /// The error is the response to a request that no service may get.
+    /// Chooses the service for a request. The error is the response to a request that no service may get.
     fn choose_service<B>(&self, request: &mut Request<B>) -> Result<Target, Box<Response<Body>>> {
         if let Some(issuer) = &self.services.oidc_issuer
             && let Some(document) = OidcDocument::at(request.uri().path())
@@ -262,7 +264,8 @@ impl Dispatcher {
                 if (grpc.is_none() || self.peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()))
                     && let Some(dashboard) = self.services.dashboard.clone() =>
             {
-                // The peer forwards the requests of others, so its address on loopback must not count.
+                // The peer forwards the requests of others, so the dashboard must not trust them for coming from
+                // loopback.
                 request.extensions_mut().remove::<PeerInfo>();
                 Ok(Target::Dashboard(Box::new(dashboard)))
             }
@@ -342,7 +345,7 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
 /// The response, once it is ready.
 pub(super) struct DispatchFuture {
     response: ServiceFuture,
-    /// `None` once the response has it.
+    /// Marks the connection as busy. `None` once the guard has moved to the response's body.
     open: Option<ActiveRequestGuard>,
 }
 
@@ -445,7 +448,8 @@ mod tests {
         }
     }
 
-    /// A method that is missing in [`STREAMS`] would time out after a minute.
+    /// The list must be complete, because a streaming method that is missing in [`STREAMS`] would time out after a
+    /// minute.
     #[test]
     fn the_list_of_streams_is_that_of_the_protocols() {
         const PROTOS: [&str; 3] = [

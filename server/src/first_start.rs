@@ -66,7 +66,7 @@ fn skip_reason(settings: &Settings, credentials: &Path) -> Option<String> {
     if let Err(error) = net::bind(address, false) {
         return Some(format!("cannot listen on {address}: {}", net::listen_error(&error)));
     }
-    // A service manager starts processes there.
+    // A service manager starts its processes in `/`, where no credentials may be written.
     if std::env::current_dir().is_ok_and(|directory| directory == Path::new("/")) {
         return Some("it was started in the directory /, where no credentials belong".to_owned());
     }

@@ -14,15 +14,16 @@ const LOCK_TTL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(1));
 
-/// Two members may briefly run a job at once, so its work has to be idempotent.
+/// Periodic work that one elected member does for the cluster. Two members may briefly run a job at once, so its work
+/// has to be idempotent.
 pub(crate) trait Job: Clone + Send + Sync {
-    /// For its lock, and in logs.
+    /// The job's name, for its lock and in logs.
     const NAME: &str;
 
     /// Does the work if it is due. It must return within a bounded time.
     fn run_if_due(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 
-    /// From when its next success is overdue, in seconds of Unix time; 0 for never.
+    /// From when the job's next success is overdue, in seconds of Unix time; 0 for never.
     fn overdue_at(&self) -> u64 {
         0
     }

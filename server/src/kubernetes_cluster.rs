@@ -29,7 +29,7 @@ pub struct KubernetesSettings {
     pub controllers: kubernetes::Settings,
     /// The address of the admission webhooks.
     pub listen_webhooks: SocketAddr,
-    /// Set if this server is a pod of the servers' `StatefulSet`.
+    /// This server's pod, if it belongs to the servers' `StatefulSet`.
     pub pod: Option<LocalPod>,
 }
 
@@ -65,7 +65,8 @@ impl KubernetesCluster {
         (self.api.clone(), self.settings.namespace.clone())
     }
 
-    /// Fails while the admission webhooks start, and while only other servers reach the API server.
+    /// A readiness check that fails while the admission webhooks start, and while only other servers reach the API
+    /// server.
     pub(super) fn readiness(&self) -> ReadinessCheck {
         let health = Arc::clone(&self.api_health);
         ReadinessCheck::new(move || health.unready_reason())
@@ -75,7 +76,7 @@ impl KubernetesCluster {
         Arc::new(TokenReviewer::new(self.api.clone(), self.settings.namespace.clone()))
     }
 
-    /// `None` outside the `StatefulSet`, where no pod may join as a member.
+    /// Authenticates the pods that join as members. `None` outside the `StatefulSet`, where no pod may join.
     pub(super) fn member_attestor(&self) -> Option<Arc<dyn PodAttestor>> {
         Some(Arc::new(TokenReviewer::of_servers(self.api.clone(), self.own.as_ref()?.pod.namespace.clone())))
     }

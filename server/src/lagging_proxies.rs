@@ -14,7 +14,8 @@ pub(super) fn lagging_proxies(observer: Arc<Observer>) -> LaggingProxies {
     })
 }
 
-/// The same query for the federation, which checks the trust bundles of peers, and for ACME, which checks routes.
+/// Queries all members for their proxies. The federation uses it to check the trust bundles of peers, and ACME to check
+/// routes.
 pub(super) fn all_proxies(observer: Arc<Observer>) -> federation::AllProxies {
     Box::new(move || {
         let observer = Arc::clone(&observer);
@@ -22,7 +23,8 @@ pub(super) fn all_proxies(observer: Arc<Observer>) -> federation::AllProxies {
     })
 }
 
-/// A proxy chooses its name, but not its identity.
+/// Names a proxy in messages. The name includes the SPIFFE ID, because a proxy chooses its node ID but not its
+/// identity.
 fn name(spiffe_id: &str, node_id: &str) -> String {
     format!("{} ({spiffe_id})", node_id.split('~').nth(2).unwrap_or("-"))
 }

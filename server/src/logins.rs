@@ -19,7 +19,8 @@ use crate::certificate_log;
 
 /// How often the configuration is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often all logins are checked without such a change. An authorizer of Kubernetes cannot be watched.
+/// How often all logins are checked while the configuration is unchanged. This needs polling, because Kubernetes'
+/// authorizer cannot be watched.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(crate) fn start(issuer: Arc<Issuer>, control: &Control, kubernetes: Option<ApiClient>, tasks: &TaskGroup) {
@@ -55,12 +56,12 @@ async fn check(issuer: &Issuer, api: &MeshApi, kubernetes: Option<&ApiClient>) -
     if logins.is_empty() {
         return Ok(());
     }
-    // An API server that is down must not delay the other revocations.
+    // Kubernetes logins are checked last, so that an API server that is down does not delay the other revocations.
     logins.sort_by_key(|(_, login)| matches!(login.source, LoginSource::Kubernetes { .. }));
-    // It is read after the logins, so it has all that they were granted by.
+    // The configuration is read after the logins, so that it has every resource that granted one of them.
     let compiled = api.compiled().await?;
     let server = SpiffeId::server(issuer.trust_domain()?);
-    // Each command of a Kubernetes user has a login of its own.
+    // Equal logins are checked only once, because each command of a Kubernetes user may have a login of its own.
     let mut granted = Vec::new();
     for (serial, login) in logins {
         if granted.contains(&login) {

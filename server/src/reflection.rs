@@ -30,7 +30,8 @@ pub(super) const CONTROL_PLANE_PORT: &[&str] = &[
     "meshstore.mesh.v1.Mesh",
     "meshstore.mesh.v1.Monitoring",
 ];
-/// A request names one symbol. Any client may send it, and the response repeats it.
+/// The size limit of a reflection request. It is small, because a request names one symbol, any client may send it, and
+/// the response repeats it.
 const REQUEST_BYTES_MAX: usize = 1024;
 
 /// Adds reflection that lists `services`. Many tools still know only its version `v1alpha`.
@@ -40,7 +41,7 @@ pub(super) fn add(routes: Routes, services: &[&str]) -> Routes {
             .register_encoded_file_descriptor_set(proto::API_DESCRIPTORS)
             .register_encoded_file_descriptor_set(proto::ETCD_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            // Tools need these to print the details of an error.
+            // Tools need the descriptors of Google's error types to print the details of an error.
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET);
         services.iter().copied().fold(builder, Builder::with_service_name)
     };

@@ -44,11 +44,11 @@ use crate::{
     bootstrap::{self, MtlsMode},
 };
 
-/// After this long the server exits, so that the pod's status shows the reason.
+/// How long a pod tries to become a member. The server then exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
-/// After this long without the API server, a member starts. It checks its epoch later.
+/// How long a pod that has a member waits for the API server. It then starts anyway, and checks its epoch later.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A request to join includes a `TokenReview` and two changes of the membership.
+/// The timeout of a request to join, which includes a `TokenReview` and two changes of the membership.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 /// How often a running member checks that its cluster can go on.
@@ -59,7 +59,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub struct LocalPod {
     /// The namespace of all servers.
     pub namespace: String,
-    /// Its service account token, for the mesh's audience.
+    /// The file with the pod's service account token, for the mesh's audience.
     pub token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
     pub credentials_dir: PathBuf,
@@ -98,7 +98,8 @@ pub async fn become_member(
     }
     server.volume.protect_leftovers()?;
     if server.volume.take_force_request()? {
-        // Raft forces a new cluster only once, until a start without the flag. That is the start which follows.
+        // The member starts once with `force_new_cluster`, and stops. The normal start that follows lacks the flag,
+        // which lets Raft force a new cluster again in the future.
         member::Member::start(member::Config { force_new_cluster: true, ..member.clone() }).await?.shutdown().await?;
     }
     Ok(())
@@ -164,7 +165,8 @@ impl StatefulSetPod {
             }
         })?;
         let mut now = self.secret.record().await?;
-        // Otherwise it is unknown which of the two clusters has responded.
+        // The epoch must be unchanged. After a new epoch, it is unknown whether the old or the new cluster has answered
+        // the join.
         ensure!(now.epoch == record.epoch, "another server has started a new cluster meanwhile");
         self.report(&mut now, false).await?;
         let joined = member::create_joined_member(&self.member, &response)?;
@@ -198,7 +200,8 @@ impl StatefulSetPod {
 
     /// Whether this pod's member belongs to an earlier cluster.
     fn is_stale(&self, record: &VolumeRecord) -> anyhow::Result<bool> {
-        // This pod has started the epoch, and has then crashed or missed the API server's response.
+        // The volume's epoch catches up if this pod itself has started the new epoch, and has then crashed or missed
+        // the API server's response.
         if record.survivor == self.member.name && self.volume.epoch()? + 1 == record.epoch {
             self.volume.set_epoch(record.epoch)?;
         }
@@ -256,8 +259,8 @@ impl StatefulSetPod {
         if members.len() == 1 || self.secret.possible_members(&record).await? != own {
             return Ok(None);
         }
-        // The others may be learners that are joining. The list cannot tell, since it lacks a promotion that is not
-        // committed.
+        // The other members may be learners that are joining, so a linearizable read tests for a quorum. The member
+        // list cannot tell, since it lacks a promotion that is not committed.
         let has_quorum = matches!(timeout(CHECK_INTERVAL, store.member_list()).await, Ok(Ok(_)));
         if has_quorum {
             return Ok(None);
@@ -269,7 +272,8 @@ impl StatefulSetPod {
             );
             return Ok(None);
         }
-        // Going on with an older member could undo a revocation.
+        // This member must not continue alone if the Secret's checkpoint is ahead of it, because that could undo a
+        // revocation.
         if Checkpoint::decode(self.secret.data().await?)?.is_ahead_of(store, ca_log).await? {
             self.start_epoch(record, "").await?;
             return Ok(Some("the other members are gone, and this one is older than the checkpoint"));

@@ -26,7 +26,7 @@ pub struct BucketUrl {
     scheme: String,
     bucket: String,
     prefix: object_store::path::Path,
-    /// The backup that it names, if any.
+    /// The backup that the URL names, if any.
     pub name: Option<String>,
 }
 
@@ -47,7 +47,7 @@ impl FromStr for BucketUrl {
     }
 }
 
-/// Without the name of a backup.
+/// Formats the bucket and the prefix, without the name of a backup.
 impl fmt::Display for BucketUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(format!("{}://{}/{}", self.scheme, self.bucket, self.prefix).trim_end_matches('/'))
@@ -61,9 +61,9 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Reads the environment. It sends no request.
+    /// Creates a client with the credentials in the environment. It sends no request.
     pub fn open(url: &BucketUrl) -> anyhow::Result<Self> {
-        // By default, a failure would take three minutes to show.
+        // The retries are limited, because with the defaults a failure would take three minutes to show.
         let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(30), ..RetryConfig::default() };
         let root = format!("{}://{}", url.scheme, url.bucket);
         let store: Box<dyn ObjectStore> = match url.scheme.as_str() {
@@ -102,7 +102,8 @@ impl Bucket {
         let result = match tokio::io::copy(&mut file, &mut object).await {
             Ok(_) => object.shutdown().await,
             Err(error) => {
-                // The bucket would keep the parts. If this fails too, the first error says more.
+                // The upload is aborted, or the bucket would keep its parts. If the abort fails too, the first error
+                // says more.
                 let _ = object.abort().await;
                 Err(error)
             }
@@ -137,8 +138,8 @@ impl Bucket {
     }
 }
 
-/// After a loss, a new and empty mesh may have written to the same prefix. Its backup would be the newest, but is not
-/// the wanted one.
+/// The newest backup among `names`. Fails if they belong to several meshes: after a loss, a new and empty mesh may have
+/// written to the same prefix, and its backup is not the wanted one.
 fn newest(mut names: Vec<String>) -> anyhow::Result<String> {
     names.sort_by(|one, other| other.cmp(one));
     let mut meshes = BTreeSet::new();

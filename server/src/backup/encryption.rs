@@ -225,7 +225,8 @@ fn wrapping_key(passphrase: &Password, salt: &[u8], log_n: u8) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key.as_slice()).expect("ChaCha20 has a key of 32 bytes"))
 }
 
-/// The wrapping key has a random salt and encrypts one message, so its nonce may be fixed.
+/// The nonce for encrypting the file key. It may be fixed, because the wrapping key has a random salt and encrypts only
+/// one message.
 fn zero_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -235,7 +236,8 @@ fn header_key(file_key: &[u8]) -> hmac::Key {
     extracted.expand(&[b"header"], hmac::HMAC_SHA256).expect("HKDF can derive 32 bytes").into()
 }
 
-/// The capacity includes the tag, because a reallocation would leave plaintext in freed memory.
+/// Allocates the buffer of a chunk. Its capacity includes the tag, because a reallocation would leave plaintext in
+/// freed memory.
 fn chunk_buffer() -> Zeroizing<Vec<u8>> {
     Zeroizing::new(Vec::with_capacity(SEALED_CHUNK_BYTES))
 }

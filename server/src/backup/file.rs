@@ -22,25 +22,25 @@ use super::encryption::{Decryptor, Encryptor, HeaderError};
 
 const FORMAT: &str = "meshstore-backup/v1";
 const HEADER_BYTES_MAX: u64 = 1 << 20;
-/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster
-/// recovery.
+/// A restore adds this to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to
+/// disaster recovery.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
-/// The first line.
+/// The first line of a backup, in JSON.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Header {
     format: String,
-    /// Names the mesh.
+    /// The trust domain of the mesh.
     pub trust_domain: String,
-    /// RFC 3339.
+    /// When the backup was taken, in RFC 3339.
     pub created: String,
-    /// Secret: the protobuf message `IssuingCa`, in base64.
+    /// The CA's keys, which are secret: the protobuf message `IssuingCa`, in base64.
     ca_keys: String,
 }
 
 impl Header {
-    /// For a backup that is taken now.
+    /// The header of a backup that is taken now.
     pub fn new(trust_domain: &TrustDomain, keys: &IssuingCa) -> Self {
         Self {
             format: FORMAT.to_owned(),
@@ -90,14 +90,14 @@ pub async fn save(
 
 /// A decrypted backup.
 pub struct Extracted {
-    /// Its mesh and its time.
+    /// The backup's header, which names its mesh and its time.
     pub header: Header,
     keys: CaKeys,
     snapshot: File,
 }
 
 impl Extracted {
-    /// The path of its snapshot, while this value exists.
+    /// The path of the decrypted snapshot, which is valid while this value exists.
     pub fn snapshot(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.snapshot.as_raw_fd()).into()
     }
@@ -131,7 +131,7 @@ fn decrypt(
     snapshot: &mut impl Write,
 ) -> anyhow::Result<(Header, CaKeys)> {
     let corrupt = || anyhow!("{name} is corrupt or incomplete: use another copy, or an earlier backup");
-    // A pipe is read from where it is.
+    // A pipe cannot be rewound, so the error is ignored and the pipe is read from its current position.
     let _ = file.rewind();
     let mut plaintext = Decryptor::new(BufReader::new(file), passphrase).map_err(|error| match error {
         HeaderError::ForeignFile => anyhow!(

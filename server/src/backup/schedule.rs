@@ -26,10 +26,11 @@ const PAUSE: Duration = Duration::from_mins(1);
 /// for that.
 const LOG_N: u8 = 15;
 const PASSPHRASE_BYTES_MIN: usize = 20;
-/// The newest backups stay at any age. So the first backup after a long outage does not delete all earlier ones.
+/// This many of the newest backups are kept at any age, so that the first backup after a long outage does not delete
+/// all earlier ones.
 const KEPT_MIN: usize = 3;
-/// The key with the time from which the next backup is awaited, in seconds of Unix time. A failing job moves from
-/// member to member, and none of them may be able to list the bucket.
+/// The key in the store with the time from which the next backup is awaited, in seconds of Unix time. It is in the
+/// store because a failing job moves from member to member, and none of them may be able to list the bucket.
 const NEWEST_KEY: &str = "/mesh/jobs/newest-backup";
 
 /// The flags of scheduled backups.
@@ -37,7 +38,7 @@ const NEWEST_KEY: &str = "/mesh/jobs/newest-backup";
 pub struct Schedule {
     /// The prefix of the backups.
     pub url: BucketUrl,
-    /// It is read again for each backup.
+    /// The file with the passphrase. It is read again for each backup.
     pub passphrase_file: PathBuf,
     /// The longest time between two backups.
     pub interval: Duration,
@@ -51,11 +52,11 @@ pub(crate) struct Backups {
     store: Client,
     issuer: Arc<Issuer>,
     member: member::Config,
-    /// Has changed if the last backup lacks a revocation or a CA.
+    /// Reports changes of CAs and revocations. A pending change means that the last backup lacks it.
     trust_bundle: watch::Receiver<()>,
     /// When this member has taken its last backup, and that backup's name.
     last: Option<(SystemTime, String)>,
-    /// Whether the backups before that one are still to be deleted.
+    /// Whether the expired backups from before the last one are still to be deleted.
     needs_pruning: bool,
     /// The time of the newest backup that is known. Without one, the time of the first attempt.
     newest: Option<SystemTime>,
@@ -70,7 +71,8 @@ impl Job for Backups {
         if self.last.as_ref().is_none_or(|(time, _)| !time.elapsed().is_ok_and(|age| age < interval)) {
             self.take().await?;
         }
-        // It is retried by itself, so that a bucket which refuses deletions does not get a backup at each attempt.
+        // Pruning is retried apart from the backup, so that a bucket which refuses deletions does not get a new backup
+        // at each attempt.
         if self.needs_pruning {
             self.prune().await?;
         }
@@ -101,7 +103,7 @@ impl Backups {
         let bucket = Bucket::open(url)?;
         let trust_domain = self.issuer.trust_domain()?;
         let name = new_name(&trust_domain, &self.ca_keys().await?);
-        // This also finds a bucket that is down, before a snapshot is made for it.
+        // Listing the bucket also detects that it is down, before a snapshot is made for it.
         if let Some((_, time)) = older_than(&name, bucket.list().await?).first().and_then(|name| parse_name(name)) {
             self.newest = Some(time);
         }
@@ -111,7 +113,8 @@ impl Backups {
         let later_changes = self.issuer.ca_log().trust_bundle_changes();
         // Without this linearizable read, a member that is cut off would save stale state.
         self.store.get(Get::key("/")).await?;
-        // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
+        // The CA's keys are read before the snapshot. If a rotation replaces them meanwhile, the snapshot has the later
+        // ones.
         let header = Header::new(&trust_domain, &self.ca_keys().await?);
         let file = tempfile::tempfile_in(&self.member.data_dir)?;
         save(&file, header, self.store.snapshot().await?, passphrase, LOG_N).await?;
@@ -130,7 +133,8 @@ impl Backups {
         Ok(seconds.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))))
     }
 
-    /// A failed write is only logged, because a store that is full needs its backups, too.
+    /// Records the time of the newest backup in the store. A failed write is only logged, because a store that is full
+    /// needs its backups, too.
     async fn store_newest(&mut self, time: SystemTime) {
         self.newest = Some(time);
         let seconds = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -49,7 +49,7 @@ const LOCK: &str = "/mesh/kubernetes/checkpoint";
 const LOCK_TTL: Duration = Duration::from_secs(5);
 /// The API server's limit for the data of a Secret.
 const SECRET_BYTES_MAX: usize = 1 << 20;
-/// No more would fit after compression.
+/// The limit of a checkpoint before compression. A larger one would not fit into the Secret after compression.
 const UNCOMPRESSED_BYTES_MAX: usize = 16 << 20;
 /// Each epoch adds this to the revision, so that no proxy sees a revision twice. Source: etcd's guide to disaster
 /// recovery.
@@ -68,12 +68,12 @@ const STORE: &str = "store.gz";
 
 #[derive(Clone)]
 pub(super) struct Checkpoint {
-    /// As the Secret has them, so their secrets may be encrypted.
+    /// The CA's keys as the Secret has them, so their private parts may be encrypted.
     keys: CaKeys,
     ca_log: CaLogCheckpoint,
     /// The revision of the store.
     revision: i64,
-    /// The most important first.
+    /// The saved keys of the store, the most important first.
     kvs: Vec<KeyValue>,
 }
 
@@ -159,7 +159,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Whether it has a change that the local member lacks.
+    /// Whether the checkpoint has a change that the local member lacks.
     pub(super) async fn is_ahead_of(&self, store: &Client, ca_log: &CaLogView) -> anyhow::Result<bool> {
         Ok(self.revision > local_revision(store).await? || self.ca_log.tree_size()? > ca_log.tree_head()?.size)
     }
@@ -222,7 +222,8 @@ impl StatefulSetPod {
         sealing: &ExternalKeks,
         saved: &mut Option<Checkpoint>,
     ) -> anyhow::Result<()> {
-        // The record first, and then linearizable reads. If another member saves a later state, the write below fails.
+        // The Secret's record is read before the linearizable reads of the state. If another member saves a later state
+        // meanwhile, the write below fails.
         let mut record = self.secret.record().await?;
         let epoch = self.volume.epoch()?;
         ensure!(epoch >= record.epoch, "this member belongs to an earlier cluster");
@@ -235,7 +236,8 @@ impl StatefulSetPod {
             saved.as_ref().map(|saved| &saved.ca_log).filter(|saved| saved.tree_size() == Ok(tree_size)).cloned();
         let key_store = self.member.workload_ca_keys();
         let ca_log = ca_log.clone();
-        // The keys first: if a rotation replaces them meanwhile, the CA log has the later ones.
+        // The CA's keys are read before the CA log. If a rotation replaces them meanwhile, the CA log has the later
+        // ones.
         let read = move || anyhow::Ok((key_store.export()?, unchanged.map_or_else(|| ca_log.checkpoint(), Ok)?));
         let (keys, ca_log) = spawn_blocking(read).await??;
         let keys = map_secrets(&keys, |name, value| sealing.seal(name, value))?;
@@ -276,7 +278,7 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
         ranked.extend(kv.map(|kv| (rank, kv)));
     }
     ranked.sort_by_key(|(rank, kv)| (*rank, kv.value.len()));
-    // Without the sign-outs, ended sessions would work again.
+    // The sign-outs are saved, because ended sessions would work again after a rebuild without them.
     let sign_outs = store.get(Get::prefix(login::SIGN_OUTS_PREFIX)).await?.kvs.into_iter().map(wire);
     // Without the JWKS, valid JWTs would be refused until their keys are fetched again.
     let jwks = store.get(Get::prefix(control::JWKS_PREFIX)).await?.kvs.into_iter().map(wire);
@@ -288,7 +290,7 @@ fn is_saved(stored: &StoredResource) -> bool {
         // These are saved even if they are synced. The state of a rollout is valid only for the revision that created
         // the rollout, and a JWKS is deleted while no policy names it.
         Kind::Rollout | Kind::RequestAuthentication => true,
-        // A workload registers again.
+        // A workload's own registration is not saved, because the workload registers again.
         Kind::WorkloadEntry if stored.is_by_workload => false,
         _ => !stored.resource.is_from_kubernetes(),
     }

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use crate::bootstrap::admin_files;
 
-/// The extensions of the names beside the data directory.
+/// The file extensions of the files that lie beside the data directory.
 const EPOCH: &str = "epoch";
 const FORCE: &str = "force-new-cluster";
 const STALE: &str = "stale";
@@ -43,7 +43,7 @@ impl Volume {
         })
     }
 
-    /// The epoch of its member's cluster.
+    /// The epoch of the cluster that the volume's member belongs to.
     pub(super) fn epoch(&self) -> anyhow::Result<u32> {
         let path = self.member.data_dir.with_extension(EPOCH);
         let Some(text) = if_exists(fs::read_to_string(&path))? else { return Ok(0) };
