@@ -88,7 +88,8 @@ impl Host {
         }
     }
 
-    /// The wildcard address, so that commands on the member's host can use loopback. A member on loopback stays there.
+    /// The address to listen on. It is the wildcard address, so that commands on the member's host can use loopback,
+    /// unless the host itself is on loopback.
     pub(super) fn listen_ip(&self) -> IpAddr {
         match self {
             Self::Ip(ip) if ip.is_loopback() => *ip,
@@ -124,7 +125,8 @@ impl SavedAddresses {
         }
     }
 
-    /// `None` if the data directory has none. If it cannot be opened at all, the member reports that when it starts.
+    /// Reads the saved addresses. `None` if the data directory has none. If the directory cannot be opened at all, the
+    /// member reports that when it starts.
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, Failure> {
         let file = data_dir.join(FILE);
         let read = || -> io::Result<Self> { Ok(serde_json::from_slice(&fs::read(&file)?)?) };

@@ -148,7 +148,7 @@ struct Source {
 }
 
 impl Source {
-    /// Returns the message for the user.
+    /// Writes the backup into `file`. Returns the message for the user.
     async fn save(self, file: &File) -> Result<String, Failure> {
         let Self { trust_domain, keys, snapshot, passphrase } = self;
         let saved = backup::save(file, Header::new(&trust_domain, &keys), snapshot, passphrase, backup::LOG_N).await;
@@ -158,14 +158,14 @@ impl Source {
     }
 }
 
-/// `None` if the argument is a local path.
+/// Parses the argument as the URL of a bucket. `None` if it is a local path.
 fn bucket_url(argument: &Path) -> Result<Option<BucketUrl>, Failure> {
     let url = argument.to_str().filter(|text| text.contains("://")).map(str::parse).transpose();
     url.map_err(|form: &str| Failure::bad_args("this is not the URL of a bucket").hint(form))
 }
 
 impl PassphraseFlag {
-    /// Reads the file, or prompts: twice for a new passphrase.
+    /// Reads the passphrase from its file, or prompts for it. A new passphrase is prompted for twice.
     async fn read(&self, is_new: bool) -> Result<Password, Failure> {
         if let Some(file) = &self.passphrase_file {
             return backup::read_passphrase(file, 1).map_err(|error| unreadable("--passphrase-file", file, &error));

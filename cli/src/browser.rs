@@ -11,19 +11,19 @@ pub(crate) fn open(url: &str) {
     let is_macos = cfg!(target_os = "macos");
     let desktop = is_macos
         || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
-    // A browser in a sandbox, such as a snap, may be unable to read a file. So only a URL with parameters takes the
-    // detour.
+    // Only a URL with parameters, which may hold a token, goes through a redirect file. A browser in a sandbox, such as
+    // a snap, may be unable to read that file.
     let target = || if url.contains('=') { write_redirect(url) } else { Ok(url.into()) };
     if desktop && let Ok(target) = target() {
         let mut opener = Command::new(if is_macos { "open" } else { "xdg-open" });
         opener.arg(target).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // The command may not be installed.
+        // An error is ignored, because the opener may not be installed.
         drop(opener.spawn());
     }
 }
 
-/// The URL may have a token, and every user of this host can read the arguments of a process. So the browser gets a
-/// private file that redirects it. Source: Jupyter.
+/// Writes a private file that redirects the browser to `url`. The URL may have a token, and every user of this host can
+/// read the arguments of a process. Source: Jupyter.
 fn write_redirect(url: &str) -> io::Result<PathBuf> {
     let directory = crate::credentials::state_directory().ok_or(io::ErrorKind::NotFound)?;
     fs::create_dir_all(&directory)?;

@@ -52,7 +52,7 @@ pub(crate) fn print_candidates(root: Command, words: &[String], out: &mut dyn Wr
     let line = words.iter().map(Into::into).collect();
     for candidate in clap_complete::engine::complete(&mut root, line, words.len() - 1, None)? {
         let value = candidate.get_value().to_string_lossy();
-        // Flags would hide the names of resources and of files.
+        // Flags are offered only after a `-`, because they would crowd out the names of resources and of files.
         if current.starts_with('-') || !value.starts_with('-') {
             let help = candidate.get_help().map_or_default(ToString::to_string);
             writeln!(out, "{}\t{}", printable(&value), help.lines().next().unwrap_or_default())?;
@@ -85,7 +85,8 @@ fn with_completers(command: Command, matches: &ArgMatches) -> Command {
     command.mut_subcommands(|inner| with_completers(inner, matches))
 }
 
-/// The engine would take the word after `--prefix[=BOOL]` for its value.
+/// Turns a flag with an optional value into a switch. The completion engine would take the word after `--prefix[=BOOL]`
+/// for its value.
 fn without_optional_value(flag: &Arg) -> Arg {
     let switch = Arg::new(flag.get_id()).short(flag.get_short()).action(ArgAction::SetTrue).hide(flag.is_hide_set());
     let switch = switch.long(flag.get_long().unwrap_or_default().to_owned()).global(flag.is_global_set());
@@ -104,7 +105,7 @@ fn kinds_or_names(matches: &ArgMatches, current: &str) -> BTreeSet<String> {
     }
 }
 
-/// A namespace needs no resource of its own, so those of the Services count, too.
+/// The namespaces to offer. A namespace needs no resource of its own, so the namespaces of Services count, too.
 fn namespaces(matches: &ArgMatches, _current: &str) -> BTreeSet<String> {
     let namespace =
         |resource: Resource| if resource.kind == Kind::Namespace.name() { resource.name } else { resource.namespace };
@@ -121,7 +122,7 @@ fn fetch(matches: &ArgMatches, kind: &str, namespace: &str) -> Vec<Resource> {
     let request = GetRequest { kind: kind.to_owned(), namespace: namespace.to_owned(), ..GetRequest::default() };
     let response =
         async { AdminFlags::from_arg_matches(matches).ok()?.reader().await.ok()?.mesh_get(request).await.ok() };
-    // The engine calls this function, and is not async.
+    // clap's completion engine calls this function synchronously, so it blocks on the runtime.
     let runtime = tokio::runtime::Handle::current();
     let response = tokio::task::block_in_place(|| runtime.block_on(Box::pin(tokio::time::timeout(TIMEOUT, response))));
     response.ok().flatten().map_or_default(|response| response.resources)

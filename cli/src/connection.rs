@@ -14,7 +14,7 @@ use client::{Client, Config, Password, User};
 use std::{io::Write, path::PathBuf, time::Duration};
 use tls::{CredentialsError, web::ServerVerification};
 
-/// Servers may close the connection of a client that pings more often.
+/// The shortest keepalive interval. Servers may close the connection of a client that pings more often.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// Flags of all commands of etcdctl, which may come before the command's name too. A flag overrides its variable.
@@ -81,7 +81,7 @@ pub(crate) struct ConnectionFlags {
 /// The resolved flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Connection {
-    /// At least one.
+    /// The endpoints of the store, at least one.
     pub(crate) endpoints: Vec<String>,
     /// The trusted CAs. `None`: plaintext.
     pub(crate) verification: Option<ServerVerification>,
@@ -131,7 +131,7 @@ impl ConnectionFlags {
         Self::global().into_iter().filter(|flag| flag.get_id() != "server" && flag.get_id() != "context").collect()
     }
 
-    /// The flags of such a command.
+    /// The connection flags of a command whose `--server` names a control plane port.
     pub(crate) fn with_server_as_control_plane_port(&self) -> Self {
         Self { server: None, control_plane_ports: self.server.as_ref().map(|list| list.join(",")), ..self.clone() }
     }
@@ -148,7 +148,8 @@ impl ConnectionFlags {
         }
         let named = self.named_endpoints(&env)?;
         let found = match self.context.clone().or_else(context::of_variable) {
-            // The variable may name a context of the kubeconfig.
+            // `MESHSTORE_CONTEXT` may name a context of the kubeconfig, so an unknown name is no error if the endpoints
+            // are given.
             Some(name) if self.context.is_none() && named.is_some() => ConfigFile::find().read()?.get(&name).cloned(),
             Some(name) => Some(ConfigFile::find().read()?.require(&name)?.clone()),
             None => context::current()?,
@@ -213,7 +214,8 @@ impl ConnectionFlags {
             (&self.endpoints, &self.server, env.get("ENDPOINTS"), &control_plane_ports)
             && !server_flag::share_a_host(&endpoints, servers)
         {
-            // A variable that is left over from another cluster would send writes there unnoticed.
+            // The user gets a warning, because an `ETCDCTL_ENDPOINTS` that is left over from another cluster would send
+            // writes there unnoticed.
             drop(writeln!(
                 std::io::stderr(),
                 "Warning: using ETCDCTL_ENDPOINTS ({endpoints}), not the server {servers}"

@@ -171,7 +171,8 @@ fn print_exports(context: &MeshContext, output: Output) -> Result<(), Failure> {
         [("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_CACERT", cacert), ("ETCDCTL_CERT", cert), ("ETCDCTL_KEY", key)];
     output.print(&BTreeMap::from(variables.clone()), &mut io::stdout().lock(), |out| {
         for (name, value) in variables {
-            // The endpoints come from a server or an imported file, and a shell evaluates them.
+            // The values are quoted, because the endpoints come from a server or an imported file, and a shell
+            // evaluates them.
             writeln!(out, "export {name}={}", shlex::try_quote(&value).map_err(io::Error::other)?)?;
         }
         Ok(())

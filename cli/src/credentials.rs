@@ -87,7 +87,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, dir
         Err(failure) => {
             if expires_at.duration_since(now).is_ok_and(|left| left < EXPIRY_WARNING) {
                 let expires_at = types::rfc3339(expires_at);
-                // Standard error may be closed.
+                // An error is ignored, because standard error may be closed.
                 drop(writeln!(
                     io::stderr(),
                     "The administrator's certificate expires at {expires_at}. Renewing it failed: {}",
@@ -107,7 +107,8 @@ pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failu
     let chain = client.renew_credential(&csr(&pair)?).await?;
     let (chain_pem, roots) = split(&chain)?;
     Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
-    // The roots first: they include the earlier ones.
+    // The roots are written before the certificate. They include the earlier roots, so the files are consistent after
+    // an interruption.
     tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
     // In a server's pod, the server replaces these credentials too. Our certificate would not fit its new key.
     if fs::read_to_string(&key_file)? != key {

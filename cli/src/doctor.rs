@@ -119,7 +119,8 @@ impl Args {
             Some(Err(failure)) => results.push(CheckResult::failed("host", failure)),
             None => results.push(CheckResult::skipped("host", "this user has not joined this host to a mesh")),
         }
-        // The kubeconfig of a joined host may be unrelated to the mesh.
+        // On a joined host without a user's credentials, Kubernetes is not checked, because the kubeconfig may be
+        // unrelated to the mesh.
         if has_user || !is_in_mesh {
             results.extend(Box::pin(platform::check(&self.admin)).await);
         }
@@ -133,7 +134,7 @@ impl Args {
             Err(_) => results.push(CheckResult::skipped("cluster", "this user has no context and no credentials")),
         }
 
-        // A joined host and its user check the same servers.
+        // Duplicate findings are removed, because the checks of a joined host and of its user cover the same servers.
         let mut seen = HashSet::new();
         results.retain(|result| seen.insert(result.message.clone()));
 

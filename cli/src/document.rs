@@ -140,12 +140,12 @@ impl clap::FromArgMatches for Output {
 pub(crate) struct Timestamp(Option<String>);
 
 impl Timestamp {
-    /// `seconds`: Unix time.
+    /// Converts Unix time in seconds.
     pub(crate) fn from_seconds(seconds: impl TryInto<i64>) -> Self {
         Self::from_micros(seconds.try_into().unwrap_or_default().saturating_mul(1_000_000))
     }
 
-    /// `micros`: Unix time. The fraction of a second is printed unless it is zero.
+    /// Converts Unix time in microseconds. The fraction of a second is printed unless it is zero.
     pub(crate) fn from_micros(micros: impl TryInto<i64>) -> Self {
         let time = micros.try_into().ok().filter(|micros| *micros > 0).and_then(DateTime::from_timestamp_micros);
         Self(time.map(|time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true)))

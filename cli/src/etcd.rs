@@ -130,7 +130,7 @@ pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
     let local = || ConnectionFlags::global().into_iter().map(|flag| flag.global(false));
     match command.get_name() {
         "store" => command.args(local()).mut_subcommands(with_connection_flags),
-        // Only some of its commands connect to a server. They have the flags themselves.
+        // Only some subcommands of `snapshot` connect to a server, and those declare the connection flags themselves.
         "snapshot" => command.args(local()),
         name if <Command as clap::Subcommand>::has_subcommand(name) => command.args(ConnectionFlags::global()),
         _ => command,
@@ -138,7 +138,7 @@ pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
 }
 
 impl Command {
-    /// `is_top_level`: whether it was typed without `store`.
+    /// Runs the command. `is_top_level` says whether it was typed without `store`.
     pub(crate) async fn run(self, flags: &ConnectionFlags, is_top_level: bool) -> Result<(), Failure> {
         let context = async { Ok::<_, Failure>(Context { is_top_level, ..Context::new(flags).await? }) };
         match self {

@@ -23,7 +23,7 @@ const LISTED_MAX: usize = 20;
 /// this environment, working directory and terminal. It is terminated with the instance's network namespace. Run it as
 /// the user of 'meshstore run'.
 #[derive(Debug, clap::Args)]
-// Without this usage, the synopsis of the man page would lack the `--`.
+// The usage is written by hand, because the generated synopsis of the man page would lack the `--`.
 #[command(override_usage = "meshstore exec [OPTIONS] <INSTANCE> -- <COMMAND>...")]
 #[command(after_help = "Examples: a tool that calls its server on loopback; a shell in one of several instances
   meshstore exec rabbitmq -- rabbitmqctl status

@@ -3,7 +3,7 @@
 use ca::Time;
 use types::rounded_duration;
 
-/// `expires_at`: Unix time in seconds.
+/// Formats an expiry. `expires_at` is Unix time in seconds.
 pub(crate) fn display(expires_at: i64) -> String {
     display_at(expires_at, Time::now())
 }

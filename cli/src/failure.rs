@@ -38,7 +38,7 @@ impl Exit {
             Self::Io => 6,
             Self::BadArgs => 128,
             Self::Command(code) => code,
-            // As in a shell.
+            // As in a shell, the exit code is 128 plus the signal's number.
             Self::Signal(number) => number.saturating_add(128),
         }
     }
@@ -52,7 +52,7 @@ impl Exit {
 
         if let Self::Signal(number) = self
             && !getpid().is_init()
-            // A core dump would contain the sidecar's key.
+            // Core dumps are disabled first, because one would contain the sidecar's key.
             && set_dumpable_behavior(DumpableBehavior::NotDumpable).is_ok()
         {
             let _unknown = signal_hook::low_level::emulate_default_handler(number.into());
@@ -72,7 +72,7 @@ pub(crate) struct Failure {
     pub(crate) exit: Exit,
     /// What went wrong. Empty if it was printed already.
     pub(crate) text: String,
-    /// What to do about it.
+    /// What the user can do about the failure.
     pub(crate) hint: Option<String>,
 }
 
@@ -119,7 +119,7 @@ impl fmt::Display for Failure {
         if self.text.is_empty() {
             return Ok(());
         }
-        // The text may come from a server.
+        // Control characters are escaped, because the text may come from a server.
         self.text.split('\n').enumerate().try_for_each(|(index, line)| {
             writeln!(f, "{}{}", if index == 0 { "Error: " } else { "" }, types::printable(line))
         })?;
@@ -148,7 +148,7 @@ impl From<ClientError> for Failure {
             ClientError::Uncertain { .. } => Some("read the keys before you write again"),
             ClientError::Compacted { .. } => Some("older revisions are compacted; leave out --rev to read the latest"),
             ClientError::Busy { .. } => Some("the server is overloaded: try again later"),
-            // The message says what to do.
+            // This message needs no hint, because it already names the command to use.
             ClientError::Denied { text, .. } if text.contains("use 'meshstore") => None,
             ClientError::Denied { .. } => Some("log in by --user, or use another client certificate"),
             ClientError::Rejected { text, .. } if text == LOGIN_FAILED => Some("check --user and its password"),

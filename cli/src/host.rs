@@ -117,9 +117,10 @@ impl AddArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let advertised = self.admin.advertised(self.advertise)?;
         let client = self.admin.client().await?;
-        // The new grant replaces one that may be drained.
+        // The hosts are listed so that the new grant stays drained if the one that it replaces is drained.
         let joined = client.list_hosts().await.map_err(failed)?;
-        // Only after a call has succeeded: a starting server has not opened its port.
+        // The servers' addresses are probed only after a call has succeeded, because a starting server has not opened
+        // its port yet.
         let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         let drained = joined.iter().any(|host| host.name == self.host.as_str() && host.drained);
         let id = Id::new(Kind::HostGrant, self.namespace.as_str(), self.host.as_str());

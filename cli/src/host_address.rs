@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Reserved for documentation, so only a default route matches it. Nothing is sent.
+/// The destination for looking up the default route. It is reserved for documentation, so only a default route matches
+/// it. Nothing is sent to it.
 const EXTERNAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// This host's address on its default route, or without one, on its first route. `None` if it has no network.

@@ -19,7 +19,8 @@ impl KekFlag {
     pub(crate) fn read(&self, data_dir: &Path) -> Result<ExternalKeks, Failure> {
         let data_dir = data_dir.canonicalize().ok();
         let read = |file: &PathBuf| {
-            // Such a key would protect nothing. If it were ca.kek, the server would also delete it.
+            // A key-encryption key inside the data directory would protect nothing. If it were ca.kek, the server would
+            // also delete it.
             if file.canonicalize().ok().zip(data_dir.as_ref()).is_some_and(|(file, dir)| file.starts_with(dir)) {
                 let failure = Failure::bad_args(format!("--kek-file: {} is in the data directory", file.display()));
                 return Err(failure.hint("deliver the key to another place, such as a tmpfs below /run"));

@@ -32,11 +32,11 @@ use types::RateLimiter;
 
 /// Filters noisy messages of libraries. `--log-level` overrides it.
 const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error,rustls=error";
-/// A release build accepts `trace`, and logs the same as at `debug`.
+/// The accepted log levels. A release build accepts `trace`, and logs the same as at `debug`.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// Bytes that one call site may log in an hour, at the levels up to `info`.
 const CALLSITE_BYTES_MAX: u64 = 8 << 20;
-/// More than the binary has.
+/// The maximum number of call sites that the rate limit tracks. It is more than the binary has.
 const CALLSITES_MAX: usize = 10_000;
 
 /// The flags of logging.
@@ -71,7 +71,7 @@ fn level_variable() -> &'static str {
 /// A destination of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum LogOutput {
-    /// Also `systemd/journal`: systemd forwards standard error to the journal.
+    /// Standard error. `systemd/journal` means this too, because systemd forwards standard error to the journal.
     Stderr,
     Stdout,
     File(PathBuf),
@@ -198,7 +198,7 @@ impl<'a> MakeWriter<'a> for RateLimitedLog {
     }
 }
 
-/// Gets one whole line in one write.
+/// The writer of one log line, which arrives whole in one write.
 struct LogLine<'a> {
     log: &'a RateLimitedLog,
     /// The call site, with its file and line. `None` if it has no limit.

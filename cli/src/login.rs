@@ -117,7 +117,7 @@ impl LoginArgs {
         let (tickets, mut received) = mpsc::channel(1);
         let page = move |RawQuery(query): RawQuery| async move {
             if let Some(ticket) = query.as_deref().and_then(|query| query.strip_prefix("ticket=")) {
-                // Only the first one is used.
+                // Only the first ticket is used, so a full channel is no error.
                 let _ = tickets.try_send(ticket.to_owned());
             }
             "You can close this page, and return to the terminal.\n"
@@ -167,7 +167,8 @@ impl LoginArgs {
     }
 }
 
-/// A login replaces only an earlier login. Any other context has a key that cannot be obtained again.
+/// Checks that a login may replace the context with this name. It may replace only an earlier login, because any other
+/// context has a key that cannot be obtained again.
 fn check_replaceable(file: &ConfigFile, name: &str) -> Result<(), Failure> {
     context::check_name(name)?;
     let existing = file.read()?.get(name).and_then(|context| read_credentials(&context.credentials).ok()?.svid());

@@ -68,11 +68,13 @@ use types::{Revision, TrustDomain};
 
 /// Deprecated alias of `MESHSTORE_SERVER`.
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
-/// A port-forward first connects to the API server, and that to the kubelet.
+/// The connect timeout with a kubeconfig. It is long, because a port-forward first connects to the API server, and that
+/// to the kubelet.
 const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a command looks for a member that responds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member waits for each unreachable member several times before it responds without them.
+/// The time that a request to all members may take. The serving member waits for each unreachable member several times
+/// before it responds without them.
 const FAN_OUT_TIME: Duration = Duration::from_secs(20);
 const GET_FORMATS: [(&str, Output); 5] = [
     ("table", Output::Table),
@@ -101,13 +103,13 @@ pub(crate) struct AdminFlags {
     /// one, without a server and credentials]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
-    /// Set by the first client, so that a command never changes its mesh.
+    /// The context in use. The command's first client sets it, so that the command never changes its mesh.
     #[arg(skip)]
     mesh_context: Arc<OnceCell<Option<MeshContext>>>,
     /// Use a context only if `--context` or its variable names one.
     #[arg(skip)]
     pub(crate) ignores_current_context: bool,
-    /// Set by the first client, if that uses the kubeconfig.
+    /// The mesh in Kubernetes. The command's first client sets it, if that client uses the kubeconfig.
     #[arg(skip)]
     kubernetes: Arc<OnceCell<KubernetesMesh>>,
     /// Added to the default request timeout.
@@ -197,7 +199,8 @@ impl AdminFlags {
                     ..failure
                 })
             }
-            // The user may not have meant Kubernetes at all.
+            // The error also names the other ways to reach a mesh, because the user may not have meant Kubernetes at
+            // all.
             Err(error) => {
                 let reason = error.to_string();
                 let reason = types::printable(&reason);
@@ -221,7 +224,7 @@ impl AdminFlags {
         Ok(Self { mesh_endpoint: servers, ..self.clone() })
     }
 
-    /// `--server`.
+    /// The value of `--server`.
     pub(crate) fn server_flag(&self) -> &ServerFlag {
         &self.server
     }
@@ -267,7 +270,7 @@ impl AdminFlags {
 
     /// Whether there are all credentials of an administrator.
     pub(crate) fn has_credentials(&self) -> bool {
-        // The roots are written last.
+        // The file with the roots is written last, so the other files exist if it does.
         self.roots().is_ok_and(|roots| roots.exists())
     }
 
@@ -716,7 +719,8 @@ impl GetArgs {
             }
             writeln!(io::stderr(), "No resources found{scope}")?;
         }
-        // An earlier version is printed to be applied again, which its `resourceVersion` would forbid.
+        // Only the latest revision gets a `resourceVersion`. An earlier version is printed to be applied again, which
+        // its `resourceVersion` would forbid.
         if self.rev == 0 {
             response.resources.iter_mut().for_each(add_version);
         }
@@ -731,7 +735,7 @@ pub(crate) fn print_warnings(warnings: &[Diagnostic]) -> io::Result<()> {
 
 /// A response that describes only the mesh as a whole: its cluster domain, and the resources that cannot be read.
 pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
-    // No resource has such a name.
+    // No resource has this name, so the response has only the fields about the whole mesh.
     let empty_query = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };
     client.mesh_get(empty_query).await.map_err(failed)
 }

@@ -58,7 +58,7 @@ pub(crate) struct EndpointStatus {
 pub(crate) struct EndpointHealth {
     pub(crate) endpoint: String,
     pub(crate) took: Duration,
-    /// Why it is unhealthy.
+    /// Why the endpoint is unhealthy.
     pub(crate) error: Option<String>,
 }
 

@@ -53,7 +53,7 @@ struct NoEcho {
 }
 
 impl NoEcho {
-    /// `None` if standard input is no terminal.
+    /// Disables the echo. `None` if standard input is no terminal.
     fn start() -> io::Result<Option<Self>> {
         let stdin = io::stdin();
         if !stdin.is_terminal() {
@@ -69,7 +69,7 @@ impl NoEcho {
 
 impl Drop for NoEcho {
     fn drop(&mut self) {
-        // The terminal may be closed.
+        // An error is ignored, because the terminal may be closed.
         let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, &self.before);
     }
 }

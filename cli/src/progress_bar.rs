@@ -20,7 +20,7 @@ pub(crate) struct ProgressBar {
 }
 
 impl ProgressBar {
-    /// `total`: the value of `done` at the end.
+    /// Creates a bar that is full when the progress reaches `total`.
     pub(crate) fn new(total: u64) -> Self {
         Self { next: io::stderr().is_terminal().then(|| Instant::now() + INTERVAL), drawn: false, total: total.max(1) }
     }
@@ -32,7 +32,7 @@ impl ProgressBar {
         }
         self.next = Some(Instant::now() + INTERVAL);
         self.drawn = true;
-        // Standard error may be closed.
+        // An error is ignored, because standard error may be closed.
         let _ = write!(io::stderr(), "\r{}", line(what, done, self.total));
     }
 }

@@ -393,7 +393,7 @@ impl SidecarArgs {
             serve_until_stopped(config, Some(rules), host, restarter).await
         };
         match Box::pin(served).await {
-            // The rules belong to the other process of a hot restart.
+            // After a hot restart, the capture rules belong to the other process, so this one leaves them alone.
             outcome if !hot_restart.is_current() => outcome,
             Ok(()) => Ok(fail_closed.remove()?),
             Err(failure) => {
@@ -480,7 +480,8 @@ impl ProxyArgs {
         change_limits(&self.limits, &mut [&mut limits])?;
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
         let service_account = self.service_account.unwrap_or_else(|| default.service_account.clone());
-        // The default has the hostname, which autoscaling does not reuse.
+        // Only a name from `--name` counts as stable. The default name contains the hostname, which autoscaling does
+        // not reuse.
         let has_stable_name = self.name.is_some();
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         let servers = self.server.addresses()?;

@@ -56,7 +56,8 @@ const TOKEN_TTL: Duration = Duration::from_mins(10);
 const SERVER_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much longer a server's first start may take, in which it also creates the mesh.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_mins(1);
-/// Each port has a listener, and a cluster in the sidecars of its callers.
+/// The maximum number of ports in a range of `--port`. Each port costs a listener, and a cluster in the sidecars of its
+/// callers.
 const RANGE_PORTS_MAX: usize = 50;
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -67,7 +68,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// The mesh's credentials, keys and tokens are hidden from the application. 'meshstore proxy reload' upgrades the
 /// sidecar while the application runs. 'meshstore exec' runs a command in its namespace.
 #[derive(Debug, clap::Args)]
-// Without this usage, the synopsis of the man page would lack the `--`.
+// The usage is written by hand, because the generated synopsis of the man page would lack the `--`.
 #[command(override_usage = "meshstore run [OPTIONS] --service <NAME> -- <PROGRAM>...")]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
@@ -209,8 +210,8 @@ fn service_name(name: &str) -> Result<String, &'static str> {
 
 impl Args {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
-        // Neither a test run on an operator's laptop nor a joined host may start a workload with the production's
-        // administrator.
+        // The current context is ignored, because it may be production's administrator. Neither a test run on an
+        // operator's laptop nor a joined host may start a workload with that.
         self.admin.ignores_current_context = true;
         self.logging.start()?;
         let restarter = HotRestarter::open_for_application(self.proxy_only_arguments()).await?;
@@ -307,7 +308,7 @@ impl Args {
         let mut limits = Limits::default();
         change_limits(&self.limits, &mut [&mut limits])?;
         if limits.memory_bytes == 0 {
-            // The application is in the same cgroup.
+            // The sidecar takes only half of the memory limit, because the application is in the same cgroup.
             limits.memory_bytes = limits.memory() / 2;
         }
         Ok(limits.for_sidecar())
@@ -394,7 +395,8 @@ impl Args {
         self.admin.with_fallback(self.state_dir.as_deref().map_or_default(proxy::saved_servers))
     }
 
-    /// Behind NAT, `--address` is not an address of this host, and has no default port.
+    /// The address of the sidecar's metrics: `--metrics`, else a free port on `--address`. Behind NAT, `--address` is
+    /// not an address of this host, so there is no default.
     fn metrics_address(&self) -> Option<SocketAddr> {
         let free =
             || self.address.map(|ip| SocketAddr::new(ip, 0)).filter(|free| std::net::TcpListener::bind(free).is_ok());
@@ -426,7 +428,8 @@ impl Args {
             (None, Some(host)) => host.join_config(),
             (None, None) => return self.admin_config().await,
         };
-        // Only the control plane can create the Service now.
+        // Without an administrator's credentials, this command cannot create the Service. A label asks the control
+        // plane to create it.
         let mut labels = self.labels();
         request_service(&mut labels);
         Ok((Config { labels, ..join_config }, default_ports(&self.port_numbers(), &self.protocol)))
@@ -473,7 +476,7 @@ impl Args {
         let connect = |server: &ServerAddress| Box::pin(TcpStream::connect(server.to_string()));
         let had_credentials = self.admin.has_credentials();
         let started = || async {
-            // There is at least one server.
+            // `servers` is never empty, which `select_ok` requires.
             while !self.admin.has_credentials() || select_ok(servers.iter().map(connect)).await.is_err() {
                 sleep(START_INTERVAL).await;
             }
@@ -483,7 +486,7 @@ impl Args {
         let has_directory = self.admin.directory().unwrap_or_else(|_| CREDENTIALS.into()).is_dir();
         if is_late && has_directory && !had_credentials {
             tracing::warn!("waiting for the server to create the mesh and the administrator's credentials");
-            // The next steps report what is missing.
+            // A timeout is no error here, because the next steps report what is missing.
             let _started = timeout(BOOTSTRAP_TIMEOUT, started()).await;
         }
     }

@@ -107,7 +107,7 @@ pub(crate) struct Args {
     logging: Logging,
 }
 
-/// Source: OIDC Discovery 1.0, section 3.
+/// Parses `--jwt-issuer`, which must be a valid issuer URL. Source: OIDC Discovery 1.0, section 3.
 fn issuer_url(text: &str) -> Result<String, &'static str> {
     let url = resources::kinds::oidc::secure_url(text);
     url.map(|_| text.to_owned()).ok_or("write an https URL without a query, such as https://id.example.com")
@@ -168,7 +168,7 @@ impl Args {
         let pod = settings.kubernetes.as_ref().and_then(|kubernetes| kubernetes.pod.clone());
         let is_created =
             is_default && pod.is_none() && first_start::create_mesh(&settings, mtls, Path::new(CREDENTIALS)).await?;
-        // The manifest of a pod has the flag at each start.
+        // In Kubernetes, an unused `--mtls` gets no warning, because a pod's manifest has the flag at each start.
         if mtls.is_some() && !is_created && settings.kubernetes.is_none() {
             warn_of_unused_mtls_flag();
         }

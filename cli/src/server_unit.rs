@@ -57,9 +57,9 @@ pub(super) async fn prepare(host: &Host) -> Result<(), Failure> {
             Failure::error(format!("the server cannot listen on port {port}: {}", net::listen_error(&error)))
         })?;
     }
-    // A unit that keeps restarting would open the data directory while it is being written.
+    // The unit is stopped first. If it kept restarting, it would open the data directory while that is being written.
     run("systemctl", &["stop", UNIT]).await?;
-    // If it were created with the data directory, only root could enter it.
+    // The parent directory is created separately. If it were created with the data directory, only root could enter it.
     if let Some(parent) = Path::new(DATA_DIR).parent().filter(|parent| !parent.exists()) {
         let created =
             fs::create_dir(parent).and_then(|()| fs::set_permissions(parent, PermissionsExt::from_mode(0o755)));
@@ -98,7 +98,8 @@ pub(super) async fn start(host: &Host, ca_cert_hash: CaCertHash, stays_learner: 
 
 /// Prints how to start a member without the unit.
 pub(super) fn print_command(member: &member::Config) -> Result<(), Failure> {
-    // With this state, it never creates a new cluster, not even if its disk is not mounted.
+    // With `--initial-cluster-state=existing`, the server never creates a new cluster, not even if its disk is not
+    // mounted.
     let command = format!("meshstore server --data-dir {} --initial-cluster-state existing", member.data_dir.display());
     let kek = if member.keks.is_empty() { "" } else { " --kek-file FILE" };
     Ok(writeln!(io::stderr(), "Start this member with: {command}{kek}")?)

@@ -21,7 +21,7 @@ where
     F: Future<Output = Result<(), Failure>>,
 {
     let stop = CancellationToken::new();
-    // The box keeps the rest from being compiled again for each command.
+    // The future is boxed, so that `run_until_stopped` is compiled once instead of once for each command.
     run_until_stopped(Box::pin(work(stop.clone())), stop).await
 }
 

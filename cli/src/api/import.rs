@@ -173,7 +173,8 @@ fn split_url(url: &str) -> Option<(String, String)> {
     rejection(&host, None).is_none().then(|| (host, uri.path().trim_end_matches('/').to_owned()))
 }
 
-/// A host with another base path than the first stays in the product, since it would be open otherwise.
+/// The hosts of the servers' URLs, and the base path of the first. A host with another base path stays in the product,
+/// since it would need no key otherwise.
 fn hosts_and_base_path(urls: &[String], warnings: &mut Vec<String>) -> Result<(BTreeSet<String>, String), String> {
     let mut hosts = BTreeSet::new();
     let mut base_path = None;
@@ -218,7 +219,7 @@ impl Api<'_> {
                 let path = format!("{}{}", base_path.as_ref().unwrap_or(&self.base_path), request_path(key));
                 let security = operation.get("security").unwrap_or(&self.openapi["security"]);
                 let is_unresolved = operation.get("$ref").is_some();
-                // An empty requirement makes the others optional.
+                // In OpenAPI, an empty security requirement makes the other requirements optional.
                 let is_anonymous = !is_unresolved
                     && security.as_array().is_some_and(|all| all.is_empty() || all.iter().any(is_empty_object));
                 if is_anonymous && key.contains('?') {
@@ -259,7 +260,8 @@ impl Api<'_> {
         operations
     }
 
-    /// `None` if the operation has servers of its own, and none is a host of the product.
+    /// The base path of an operation. `None` if the operation has servers of its own, and none is a host of the
+    /// product.
     fn base_path_of(&self, item: &Value, operation: &Value) -> Option<String> {
         let own = [operation, item].into_iter().map(server_urls).find(|urls| !urls.is_empty() && !self.has_url_flag);
         let Some(urls) = own else { return Some(self.base_path.clone()) };
@@ -269,7 +271,8 @@ impl Api<'_> {
         })
     }
 
-    /// Whether the alternatives name skipped schemes only. The product's key must not replace, say, an administrator's.
+    /// Whether an operation accepts only security schemes that the import has skipped. The product's API key must not
+    /// replace such a credential, which may be an administrator's.
     fn needs_skipped_scheme(&self, alternatives: &[Value]) -> bool {
         let is_skipped =
             |one: &Value| !is_empty_object(one) && entries(one).all(|(id, _)| self.skipped_schemes.contains(id));
@@ -288,7 +291,8 @@ fn api_operation(method: &str, path: &str, id: Option<&str>, anonymous: bool) ->
     ApiOperation { name, methods: vec![method.to_owned()], path: path.to_owned(), anonymous, cost: None }
 }
 
-/// Some documents tell the variants of an operation apart by a query or a fragment, such as box/box-openapi.
+/// The path of a key of `paths`, without its query or fragment. Some documents, such as box/box-openapi, tell the
+/// variants of an operation apart by those.
 fn request_path(key: &str) -> &str {
     key.split_once(['?', '#']).map_or(key, |(path, _)| path)
 }

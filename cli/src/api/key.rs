@@ -20,7 +20,7 @@ use crate::{
     output::table,
 };
 
-/// Lets secret scanners recognize a key.
+/// The prefix of each API key, by which secret scanners recognize one.
 const PREFIX: &str = "msk_";
 
 /// Creates, lists and revokes API keys

@@ -93,7 +93,7 @@ impl RestoreArgs {
             let failure = Failure::bad_args(format!("data directory {} is not empty", member.data_dir.display()));
             return Err(failure.hint("a restore never overwrites data: move the directory away"));
         }
-        // The member's own disk is trusted with this data, and has the space.
+        // The backup is decrypted on the data directory's disk, which is trusted with this data and has the space.
         let nearest = member.data_dir.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("."));
         self.extract(nearest)
             .await?

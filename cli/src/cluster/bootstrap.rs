@@ -160,7 +160,7 @@ impl Args {
 /// The first member of a cluster that other hosts reach: a new one, or one that is restored from a backup.
 pub(crate) struct FirstMember {
     pub(crate) host: Host,
-    /// `--start`.
+    /// Whether `--start` was given.
     pub(crate) start: bool,
     /// Whether the credentials become a context, instead of files in [`Settings::credentials_dir`].
     pub(crate) has_context: bool,
@@ -170,7 +170,7 @@ pub(crate) struct FirstMember {
 }
 
 impl FirstMember {
-    /// Checks what it can, before the data directory is written.
+    /// Runs the checks that are possible before the data directory is written.
     pub(crate) async fn prepare(&self) -> Result<(), Failure> {
         self.host.check()?;
         self.context.as_deref().map_or(Ok(()), context::check_name)?;

@@ -31,14 +31,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct MemberReport {
     member: MemberInfo,
-    /// Its response, or why there is none.
+    /// The member's response, or why there is none.
     response: Result<MemberStatus, Unreachable>,
 }
 
 /// Why a member has no status.
 #[derive(Debug, thiserror::Error)]
 enum Unreachable {
-    /// It has not published its client URLs.
+    /// The member has not published its client URLs yet.
     #[error("has not started yet")]
     NotStarted,
     #[error("another member responds at its client URLs")]
@@ -53,7 +53,7 @@ struct MemberStatus {
     status: StatusResponse,
     /// The round trip time.
     latency: Duration,
-    /// `None`: it is an etcd.
+    /// The member's meshstore versions. `None` if the member is an etcd.
     versions: Option<Versions>,
     control_plane_port: Result<(), ControlPlanePortError>,
 }
@@ -122,7 +122,8 @@ impl ClusterStatus {
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))
     }
 
-    /// A linearizable read proves a quorum, even if this host cannot reach the other members.
+    /// Whether the cluster has a quorum. A linearizable read proves one, even if this host cannot reach the other
+    /// members.
     fn has_quorum(&self) -> bool {
         let (voters, healthy) = self.voters();
         !self.unconfirmed || (healthy > voters / 2 && self.leader().is_some())

@@ -67,8 +67,8 @@ impl ConfigFile {
         named.map_or_else(Self::in_home, |path| Self { path })
     }
 
-    /// Source: the XDG Base Directory Specification. Without `HOME`, as in a systemd unit, the user database names the
-    /// home.
+    /// The default location of the file, by the XDG Base Directory Specification. Without `HOME`, as in a systemd unit,
+    /// the user database names the home.
     pub(crate) fn in_home() -> Self {
         let base = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
         let base = base.unwrap_or_else(|| env::home_dir().unwrap_or_else(|| "/root".into()).join(".config"));
@@ -80,7 +80,7 @@ impl ConfigFile {
         self.path.with_added_extension("d")
     }
 
-    /// Without a file there are no contexts.
+    /// Reads the file. A missing file means that there are no contexts.
     pub(crate) fn read(&self) -> Result<Config, Failure> {
         if !self.path.is_file() {
             return Ok(Config::default());
@@ -95,7 +95,7 @@ impl ConfigFile {
 
     /// Reads, changes and writes the file, while other commands wait.
     pub(crate) fn edit<T>(&self, change: impl FnOnce(&mut Config) -> Result<T, Failure>) -> Result<T, Failure> {
-        // Root could otherwise replace /dev/null.
+        // Only a regular file is replaced. With `MESHSTORE_CONFIG=/dev/null`, root would otherwise replace that device.
         if self.path.exists() && !self.path.is_file() {
             let failure =
                 Failure::bad_args(format!("cannot save a context: {} is not a regular file", self.path.display()));
@@ -230,7 +230,7 @@ impl ContextExport {
 
     pub(super) fn read(file: &Path) -> Result<Self, Failure> {
         let text = fs::read_to_string(file).map_err(|error| unreadable("context import", file, &error))?;
-        // The parser's error would quote the file, which has a private key.
+        // The parser's error is dropped, because it would quote the file, which has a private key.
         serde_saphyr::from_str(&text).map_err(|_| {
             Failure::bad_args(format!("{} is not a context, or only a part of one", file.display()))
                 .hint("an administrator creates one by 'meshstore cluster credential create NAME --file FILE'")
@@ -253,7 +253,7 @@ impl ContextExport {
     }
 }
 
-/// A name is also that of a directory, and may come from an imported file.
+/// Checks the name of a context. It is also the name of a directory, and may come from an imported file.
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     if !name.is_empty() && !name.starts_with('.') && name.bytes().all(is_allowed) {

@@ -32,7 +32,8 @@ impl MeshContext {
         let Ok(Ok((server, client, members))) = response else { return self };
         Box::pin(renew_if_due(&client, &credentials, &self.credentials)).await;
         let (servers, endpoints) = reachable_addresses(members, &server);
-        // No member advertises the address in use: it is a load balancer or a tunnel, and the user has chosen it.
+        // If no member advertises the address in use, the context stays as it is. That address is a load balancer or a
+        // tunnel, which the user has chosen.
         if !servers.contains(&server) {
             return self;
         }

@@ -32,7 +32,8 @@ struct Upstream {
 }
 
 impl Forwarder {
-    /// `None` unless `url` responds with a server's certificate of the mesh. A browser opens any other URL directly.
+    /// Opens a forwarder to `url`. `None` unless `url` responds with a server's certificate of the mesh, because a
+    /// browser opens any other URL directly.
     pub(super) async fn open(url: &str, credentials: &Credentials, port: Option<u16>) -> Result<Option<Self>, Failure> {
         let server = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         let client = HttpClient::new(Connector::tls(tls::client_config(credentials, server, &[])));
@@ -48,7 +49,7 @@ impl Forwarder {
         Ok(Some(Self { address: listener.local_addr()?, listener, upstream: Upstream { url, client } }))
     }
 
-    /// Runs until it is dropped.
+    /// Forwards requests until it is dropped.
     pub(super) async fn serve(self) -> io::Result<()> {
         axum::serve(self.listener, forward.with_state(self.upstream)).await
     }
@@ -59,7 +60,8 @@ async fn forward(
     mut head: Parts,
     body: Bytes,
 ) -> Result<Response<Body>, (StatusCode, String)> {
-    // The member sees TLS, so it checks neither for DNS rebinding, nor does it know this origin as its own.
+    // The forwarder checks the host and the origin itself. The member sees a TLS request, so it does not check for DNS
+    // rebinding, and it would not know this origin as its own.
     let origin = head.headers.remove(header::ORIGIN);
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_same_origin = is_loopback(host) && origin.is_none_or(|origin| origin == format!("http://{host}"));

@@ -19,10 +19,12 @@ use crate::{
     mesh::problem_message,
 };
 
-/// The journal of `meshstore-run@` also has the output of programs.
+/// The systemd units whose logs go into the bundle. `meshstore-run@` is left out, because its journal also has the
+/// output of users' programs.
 const UNITS: [&str; 4] = ["meshstore-server", "meshstore-gateway@*", "meshstore-sidecar@*", "meshstore-backup"];
 const CONFIDENTIAL_KINDS: [&str; 2] = ["Secret", "ApiKey"];
-/// Users put passwords into these, such as a policy's condition on a shared secret, or the path of a webhook.
+/// The fields whose values are redacted. Users put passwords into them, such as a policy's condition on a shared
+/// secret, or the path of a webhook.
 const FREE_FORM_FIELDS: [&str; 8] =
     ["annotations", "body", "data", "notValues", "queryParams", "url", "endpoint", "values"];
 

@@ -23,7 +23,8 @@ use crate::{
 };
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
-/// A host's certificate gets this close to its expiry only if no proxy runs there.
+/// A host's certificate that expires within this time gets a warning. It gets this close to its expiry only if no proxy
+/// runs on the host.
 const HOST_WARNING_SECONDS: i64 = 7 * DAY_SECONDS;
 
 /// All findings about the cluster that `client` is connected to.
@@ -150,7 +151,7 @@ async fn hosts(client: &Client) -> Vec<CheckResult> {
     }
 }
 
-/// `now`: Unix time in seconds.
+/// Checks for hosts whose certificates expire soon. `now` is Unix time in seconds.
 fn expiring_hosts(hosts: &[JoinedHost], now: i64) -> Vec<CheckResult> {
     let expiring = hosts.iter().filter(|host| host.expires_at - now < HOST_WARNING_SECONDS);
     let findings = expiring.map(|JoinedHost { name, expires_at, .. }| {

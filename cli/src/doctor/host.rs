@@ -23,7 +23,7 @@ pub(super) async fn capture(has_joined: bool) -> CheckResult {
     result("kernel", "'meshstore run' cannot capture traffic here", format!("{error:#}"))
 }
 
-/// Sidecars forward the queries for names outside the mesh to the servers of `resolv.conf`.
+/// Checks the DNS resolver. Sidecars forward the queries for names outside the mesh to the servers of `resolv.conf`.
 pub(super) fn resolver() -> CheckResult {
     let configuration = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let servers: Vec<_> =
@@ -68,7 +68,8 @@ pub(super) async fn credentials(host: &JoinedHost) -> Vec<CheckResult> {
     });
     let check =
         async |all: &[ServerAddress]| servers::check(&all.iter().map(ToString::to_string).collect(), credentials).await;
-    // Those of the join token may have been replaced. They matter only if no current one responds, as behind NAT.
+    // The discovered servers are checked first, because those of the join token may have been replaced. The token's
+    // servers matter only if no discovered one responds, as behind NAT.
     let mut results = check(&host.discovered_servers()).await;
     if count(&results, Severity::Ok) == 0 {
         results = check(&config.servers).await;

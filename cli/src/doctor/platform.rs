@@ -16,12 +16,12 @@ use crate::{
 
 const CHECK: &str = "kubernetes";
 const ISTIO_CHECK: &str = "istio";
-/// That check gets a certificate, and lists all pods.
+/// The timeout of the Istio check. It is long, because that check gets a certificate and lists all pods.
 const ISTIO_TIMEOUT: Duration = Duration::from_secs(30);
 const IS_SPREAD: &str = "no node or zone holds most of several servers";
 
-/// Empty if the user has named another mesh, or has no usable kubeconfig. In a server's pod, only the spread is
-/// checked.
+/// Checks the Kubernetes cluster. Returns nothing if the user has named another mesh, or has no usable kubeconfig. In a
+/// server's pod, it only checks how the servers are spread.
 pub(super) async fn check(admin: &AdminFlags) -> Vec<CheckResult> {
     if !admin.uses_kubeconfig().unwrap_or(false) {
         let Some(cluster) = Cluster::of_server_pod() else { return Vec::new() };

@@ -19,9 +19,9 @@ use types::{SpiffeId, rounded_duration};
 
 use super::{CHECK_TIMEOUT, CheckResult};
 
-/// More than the resolution of the `Date` header, and than a slow response.
+/// The clock skew that gets a warning. It exceeds the resolution of the `Date` header, and the time of a slow response.
 const SKEW_WARNING: Duration = Duration::from_secs(10);
-/// The leeway of JWT validation. New certificates tolerate three minutes.
+/// The clock skew that is an error: the leeway of JWT validation. New certificates tolerate three minutes.
 const SKEW_ERROR: Duration = Duration::from_mins(1);
 
 /// One finding for each control plane port, `HOST:PORT`.
@@ -53,7 +53,7 @@ async fn server_time(address: &str, client: &HttpClient) -> Result<SystemTime, C
     })
 }
 
-/// Any response has the server's time, also this 404.
+/// Reads the server's time from the `Date` header. Any response has it, including the 404 that this request gets.
 async fn date_header(address: &str, client: &HttpClient) -> anyhow::Result<SystemTime> {
     let response = client.send(Request::get(format!("https://{address}/")).body(Bytes::new())?).await?;
     let date = response.headers().get(DATE).ok_or_else(|| anyhow::anyhow!("the response has no Date header"))?;

@@ -55,7 +55,7 @@ pub(crate) fn parse(key: &Bytes, end: Option<&Bytes>, prefix: bool, from_key: bo
         (None, false, true) => Ok(KeyRange::FromKey(key.clone())),
         (Some(end), false, false) => Ok(KeyRange::from_wire(key.clone(), end.clone())),
         (None, false, false) if key.is_empty() => {
-            // The server's error, without a request.
+            // This is the error that the server would return, so no request is sent.
             let failure = Failure::error("etcdserver: key is not provided");
             Err(failure.hint("use `\"\" --prefix` for all keys"))
         }

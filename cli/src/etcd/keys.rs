@@ -138,7 +138,7 @@ impl GetRequest {
 impl GetArgs {
     fn shown(&self, format: Format) -> Result<GetOutput, Failure> {
         match (self.request.count_only, self.print_value_only, self.request.keys_only) {
-            // etcdctl's text.
+            // The error message is etcdctl's.
             (_, true, _) if format != Format::Simple => {
                 Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"))
             }
@@ -158,7 +158,8 @@ impl GetArgs {
         let keys = &self.request.keys;
         let hint = keys.kubectl_hint("get").filter(|_| context.is_top_level);
         let response = context.client()?.get(request).await;
-        // An administrator of the mesh may have no access to the client port at all.
+        // The hint at `meshstore mesh get` is also printed after an error, because an administrator of the mesh may
+        // have no access to the client port at all.
         if response.as_ref().map_or(true, |response| response.count == 0 || keys.range_end.is_some()) {
             print_hint(hint.as_deref())?;
         }
@@ -203,7 +204,7 @@ fn lease_flag(text: &str) -> Result<LeaseFlag, String> {
 }
 
 impl PutArgs {
-    /// `read_value` is called if the value is missing.
+    /// Builds the put. `read_value` is called if the value is missing.
     pub(crate) fn parse(self, read_value: impl FnOnce() -> Result<Vec<u8>, Failure>) -> Result<Put, Failure> {
         let value = match self.value {
             Some(value) => value,
@@ -224,7 +225,7 @@ impl PutArgs {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
             if value.is_empty() {
-                // Probably the command that should have written it failed.
+                // Empty input is an error, because the command that should have written the value has probably failed.
                 let failure = Failure::bad_args("no value: neither an argument nor on standard input");
                 return Err(failure.hint("for an empty value, use: put KEY ''"));
             }

@@ -127,7 +127,7 @@ fn variables(batch: &WatchBatch, event: &Event) -> [(&'static str, String); 4] {
 
 /// Prints the cancellation of a watch like etcdctl. The hint has the revision to continue from.
 fn canceled(error: &ClientError) -> Failure {
-    // Standard error may be closed. The exit code reports the same.
+    // An error is ignored, because standard error may be closed. The exit code also reports the cancellation.
     let _ = writeln!(io::stderr(), "watch was canceled ({error})");
     let failure = Failure::new(Exit::Interrupted, "watch is canceled by the server");
     match error {

@@ -122,7 +122,8 @@ impl JoinArgs {
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(self.output.progress(), "Joined {name}, whose trust domain is {trust_domain}.")?;
-        // The other side acknowledges our roots only if it reaches our servers, too.
+        // Waiting for the acknowledgement tests the other direction: the peer acknowledges our roots only if it reaches
+        // our servers.
         if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
             let hint = "Does it reach this cluster's control plane port? 'meshstore federation status' shows it there.";
             writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;

@@ -41,7 +41,7 @@ struct UnusedToken {
     name: String,
     /// Empty if the other cluster may have any new one.
     trust_domain: String,
-    /// In RFC 3339.
+    /// When the peering token expires, in RFC 3339.
     expires: String,
 }
 

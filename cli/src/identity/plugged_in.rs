@@ -51,7 +51,7 @@ pub(super) struct CaFiles {
 }
 
 impl CaFiles {
-    /// `None` if no flag names any.
+    /// Reads the files of the CA. `None` if no flag names any.
     pub(super) fn read(&self) -> Result<Option<PlugInCaRequest>, Failure> {
         if let Some(directory) = &self.cacerts {
             let read = |name| read_certificates(&directory.join(name));

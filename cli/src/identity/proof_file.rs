@@ -74,7 +74,7 @@ impl ProofFile {
         serde_json::from_str(&text).map_err(|error| unusable(format!("not a tree head or proof of meshstore: {error}")))
     }
 
-    /// Describes what it proves.
+    /// Describes what the file proves.
     pub(super) fn summary(&self) -> String {
         let time = Time::new(self.timestamp / 1000).map_or_else(String::new, Time::rfc3339);
         let entry = self.inclusion.as_ref().map_or_default(|proof| format!("entry {} of ", proof.leaf_index));

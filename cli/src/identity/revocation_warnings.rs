@@ -12,7 +12,8 @@ use types::{SYSTEM_NAMESPACE, UserRole};
 
 use crate::cluster::credential::granted_namespaces;
 
-/// The revocation is stored by then, so a slow query only costs its warning.
+/// The timeout of the queries behind the warnings. The revocation is already stored, so a slow query only costs its
+/// warning.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints all warnings. `identity`: the `NAMESPACE/SERVICE_ACCOUNT` of the certificates, if they have only one.

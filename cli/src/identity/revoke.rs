@@ -71,7 +71,7 @@ impl RevokeArgs {
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke"))?;
         let client = admin.client().await?;
-        // The revocation itself needs no plan, which a server of 0.4.0 cannot make.
+        // An error is not returned yet: a server of 0.4.0 cannot make a plan, and the revocation itself needs none.
         let plan = client.plan_revocation(target.clone()).await;
         let identity = identity.or_else(|| only_identity(plan.as_ref().ok()?));
         let service_account = identity.as_deref().map(cell::short_identity);
@@ -84,7 +84,8 @@ impl RevokeArgs {
             let proxies = ProxiesByCertificate::fetch(&client).await?;
             return list::print(&certificates, &proxies, output, Time::now(), &mut io::stdout().lock());
         }
-        // Queried first, since the administrator may be revoking the certificate of this connection.
+        // The peers are queried before the revocation, since the administrator may be revoking the certificate of this
+        // connection.
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason.unwrap_or_default()).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
@@ -95,7 +96,7 @@ impl RevokeArgs {
         let mut out = output.progress();
         writeln!(out, "Connected proxies and members reject them within a second.")?;
         let service_account = service_account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
-        // Users and hosts do not join by a workload's token.
+        // Users and hosts get no advice on a new join token, because they do not join by a workload's token.
         if service_account.split('/').next() == Some(types::SYSTEM_NAMESPACE) {
             return Ok(());
         }

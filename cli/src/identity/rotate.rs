@@ -105,7 +105,8 @@ impl RotateArgs {
             _ => RotationStep::Prepare,
         };
         if self.remove_now {
-            // Afterwards no server would accept a certificate of the removed CA.
+            // The caller's own certificate is renewed first, because no server accepts a certificate of the removed CA
+            // afterwards.
             client = renew(&client, &self.admin, self.output).await?;
             if let Some(holders) = locked_out(&client.trusted_cas().await.map_err(failed)?) {
                 if !self.force {
@@ -172,7 +173,7 @@ async fn follow(
         }
         let follow_until = ca::Time::now().saturating_add(deadline.saturating_duration_since(Instant::now())).to_wire();
         if Instant::now() >= deadline || all.iter().any(|one| one.bundle_refresh_until > follow_until) {
-            // The caller's own renewal may have changed it.
+            // The CAs are read again, because the caller's own renewal may have changed what they wait for.
             let all = client.trusted_cas().await.map_err(failed)?;
             for one in all.iter().filter(|one| one.waits_for_total > 0) {
                 writeln!(out, "{} waits for {}", short(&one.key), names(one, NAMES_SHOWN))?;

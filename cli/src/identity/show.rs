@@ -70,7 +70,7 @@ fn selector(text: &str) -> Result<CertificateSelector, String> {
 #[derive(Debug)]
 struct CertificateDetails {
     certificate: IssuedCertificate,
-    /// The certificates that it renewed, newest first.
+    /// The earlier certificates that this one has renewed, newest first.
     renewed: Vec<IssuedCertificate>,
     /// The proof, or why there is none.
     proof: Result<ProofFile, String>,

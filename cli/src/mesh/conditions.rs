@@ -9,7 +9,7 @@ pub(super) fn summary(json: &str) -> Option<String> {
     let parts = ["parents", "ancestors", "listeners"].into_iter().flat_map(|list| items(&status[list]));
     let conditions: Vec<_> = parts.chain([status]).flat_map(|part| items(&part["conditions"])).collect();
     let mut reasons = Vec::new();
-    // `Programmed` fails only together with one of these, which names the cause.
+    // `Programmed` is not shown, because it fails only together with one of these conditions, which names the cause.
     let is_cause = |one: &Value| matches!(one["type"].as_str(), Some("Accepted" | "ResolvedRefs" | "Ready"));
     for condition in conditions.iter().filter(|one| is_cause(one)) {
         let reason = condition["reason"].as_str().filter(|_| condition["status"] != "True");

@@ -146,7 +146,7 @@ impl EditArgs {
             ..ApplyRequest::default()
         };
         let result = ChangeResult::of_apply(client.mesh_apply(request).await, false)?;
-        // The plan has shown the warnings.
+        // The warnings are not printed again, because the plan has shown them.
         ChangeResult { warnings: Vec::new(), ..result }.await_and_print(client, &self.wait, self.output).await
     }
 }
@@ -158,7 +158,8 @@ fn creates(plan: &PlanResponse, resource: &Resource) -> bool {
     created.any(|one| one.to_string() == resource.to_string())
 }
 
-/// The variable may have arguments, such as `code --wait`, so a shell runs it.
+/// Opens the file in the user's editor. A shell runs the editor's variable, because it may have arguments, such as
+/// `code --wait`.
 async fn open_editor(path: &Path) -> Result<(), Failure> {
     let named = EDITOR_VARIABLES.iter().find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()));
     let editor = named.unwrap_or_else(|| "vi".to_owned());

@@ -67,7 +67,8 @@ impl ExplainArgs {
         let client = self.admin.reader().await?;
         let request = ExplainRequest { from, to: self.to, method, path, headers, address };
         let steps = client.mesh_explain(request).await.map_err(failed)?;
-        // A rule may be the fallback for an unreadable resource, which no file has.
+        // Unreadable resources are named, because a rule in the explanation may be the fallback for one of them, and
+        // appear in no file.
         print_warnings(&overview(&client).await?.unreadable)?;
         self.output.print(&document(&steps), &mut io::stdout().lock(), |out| print(&steps, out))?;
         if verdict(&steps) == Verdict::Succeeds { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }

@@ -26,7 +26,7 @@ struct ResourceFlags {
     namespace: Option<String>,
 }
 
-/// An unset shell variable must not widen a rollback to the whole mesh.
+/// Parses `--only`, and rejects an empty value. An unset shell variable must not widen a rollback to the whole mesh.
 fn selection(text: &str) -> Result<String, &'static str> {
     if text.split('/').any(str::is_empty) { Err("it has an empty name") } else { Ok(text.to_owned()) }
 }

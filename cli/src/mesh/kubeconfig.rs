@@ -64,8 +64,8 @@ impl KubernetesMesh {
         let lock = fs::File::open(&directory)?;
         lock.lock()?;
         if !is_cached(&directory, pod.uid()) {
-            // For the same key and the same access, the CA returns the same certificate. So not each command adds a
-            // login.
+            // The saved key is reused. For the same key and the same access, the CA returns the same certificate, so
+            // not every command adds a login.
             let saved =
                 fs::read_to_string(directory.join("admin.key")).ok().and_then(|pem| KeyPair::from_pem(&pem).ok());
             issue(&pod, &user, &directory, saved.filter(|_| pod.uid().is_none())).await?;
@@ -94,7 +94,7 @@ fn may_use_port(_client: SocketAddr, _local: SocketAddr) -> bool {
     true
 }
 
-/// Without a key, it generates one.
+/// Gets a certificate for `key` from the server's pod, and saves the credentials. Without a key, it generates one.
 async fn issue(pod: &ServerPod, user: &KubernetesUser, directory: &Path, key: Option<KeyPair>) -> Result<(), Failure> {
     let key = key.map_or_else(KeyPair::generate, Ok).map_err(unusable_key)?;
     // The CA may have refused the key, so the next command must not use it again.

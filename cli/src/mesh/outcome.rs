@@ -22,7 +22,7 @@ pub(super) struct ChangeResult {
     /// The verb and its past participle: `apply`, `applied`.
     pub(super) verb: [&'static str; 2],
     pub(super) changes: Vec<Change>,
-    /// If there are any, they are printed instead of the changes.
+    /// The differences of the resources. If there are any, they are printed instead of the changes.
     pub(super) diffs: Vec<ResourceDiff>,
     pub(super) errors: Vec<Diagnostic>,
     /// The number of further errors, which the server has not sent.

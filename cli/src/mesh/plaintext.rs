@@ -30,7 +30,7 @@ impl PlaintextCalls {
         ObserveRequest { seconds: MINUTES * 60, inbound_plaintext: true, ..ObserveRequest::default() }
     }
 
-    /// `edges`: the response to [`Self::request`].
+    /// Collects the plaintext calls from `edges`, the response to [`Self::request`].
     pub(super) fn of(edges: Vec<Edge>) -> Self {
         let mut calls = BTreeMap::<String, Traffic>::new();
         for edge in edges {

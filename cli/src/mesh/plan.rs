@@ -21,7 +21,7 @@ use crate::{
 
 /// The exit status if calls would break, as that of `terraform plan -detailed-exitcode` for changes.
 pub(super) const BREAKS: Exit = Exit::Command(2);
-/// More than the default of the server's `--limit plan-timeout`.
+/// The extra time that the client waits for a plan. It exceeds the default of the server's `--limit plan-timeout`.
 pub(super) const REPLAY_TIME: Duration = Duration::from_mins(1);
 /// The most proxies that the text names.
 const NAMED_PROXIES_MAX: usize = 10;
@@ -82,7 +82,7 @@ impl PlanArgs {
     }
 }
 
-/// `--since` as a request has it.
+/// Converts `--since` to the seconds of a request.
 pub(super) fn seconds(since: Duration) -> u32 {
     u32::try_from(since.as_secs()).unwrap_or(u32::MAX)
 }

@@ -67,7 +67,7 @@ impl Policy {
         if output == Output::Yaml {
             return Ok(io::stdout().lock().write_all(yaml.as_bytes())?);
         }
-        // The comments include warnings, and JSON has no place for them.
+        // The YAML's comments go to standard error, because they include warnings, and JSON has no place for them.
         for comment in yaml.lines().filter(|line| line.trim_start().starts_with('#')) {
             writeln!(io::stderr(), "{}", comment.trim_start())?;
         }

@@ -39,7 +39,7 @@ impl PruneArgs {
         if !self.prune {
             return Ok(None);
         }
-        // `--all=false` satisfies the parser.
+        // clap requires `--all` or `--selector`, but also accepts `--all=false` for that.
         if !self.all && self.selector.is_empty() {
             return Err(Failure::bad_args("--prune needs --selector, or --all to prune resources with any labels"));
         }

@@ -23,7 +23,7 @@ const SECURITY_KINDS: [&str; 6] = [
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial backoff between queries. It doubles each time.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// Proxies that are named.
+/// The maximum number of proxies that get a warning.
 const WARNINGS_MAX: usize = 5;
 
 /// A warning for each proxy that has rejected `revision`, if its `changes` include a security policy.
@@ -56,7 +56,7 @@ async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec
 
 fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Diagnostic> {
     let state = proxy.state.as_ref()?;
-    // Policies are part of listeners.
+    // Only rejected listeners matter, because security policies are sent as parts of listeners.
     let rejected = state.types.iter().find(|one| one.type_url.ends_with(".Listener") && one.rejected >= revision)?;
     let message = format!(
         "the proxy {} rejected this change, and still enforces its earlier policies: {}",

@@ -71,7 +71,8 @@ pub(super) fn resources(
             let mut rows: Vec<_> =
                 resources.iter().map(|resource| row(resource, cluster_domain, header.len())).collect();
             let statuses: Vec<_> = resources.iter().map(|resource| conditions::summary(&resource.json)).collect();
-            // Most lists have nothing to report. Gateway API resources report problems in their status.
+            // The status gets a column only if a resource has something to report, which is rare. Gateway API resources
+            // report their problems there.
             let is_reported = |(resource, status): (&Resource, &Option<String>)| {
                 status
                     .as_ref()

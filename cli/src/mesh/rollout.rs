@@ -142,7 +142,7 @@ impl StartArgs {
             ..ApplyRequest::default()
         };
         let mut result = ChangeResult::of_apply(client.mesh_apply(request).await, false)?;
-        // The user has written no file.
+        // The diagnostics name no file, because the command has generated the Rollout.
         for diagnostic in result.errors.iter_mut().chain(&mut result.warnings) {
             diagnostic.source.clear();
         }

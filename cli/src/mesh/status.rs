@@ -148,7 +148,7 @@ fn row(proxy: &ProxyStatus, wide: bool, now: Time) -> Vec<String> {
     };
     let mut row = vec![
         proxy_name(&proxy.id),
-        // A proxy chooses its name. Its service account is that of its certificate.
+        // The service account is taken from the proxy's certificate, because a proxy chooses its own name.
         proxy.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, service_account)| service_account).to_owned(),
         proxy.kind.clone(),
         proxy.member.clone(),

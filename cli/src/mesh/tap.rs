@@ -140,7 +140,7 @@ pub(super) fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-/// `unknown`: what to call a peer without any name.
+/// Names the caller or callee of a request. `unknown` is the text for a peer without any name.
 fn peer(peer: Option<&TrafficPeer>, unknown: &str) -> String {
     let TrafficPeer { app, version, service, workload, service_account, .. } = peer.cloned().unwrap_or_default();
     let service = service.split('.').next().unwrap_or_default().to_owned();

@@ -110,7 +110,7 @@ fn row(service: &ServiceState, seconds: f64) -> Vec<String> {
 
 struct ServiceMetrics {
     rate: f64,
-    /// In percent; `None` without requests.
+    /// The success rate in percent; `None` without requests.
     success: Option<f64>,
     p50: Option<Duration>,
     p99: Option<Duration>,

@@ -20,9 +20,10 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The time that the proxies of an unresponsive member get to reconnect to another one, where they are seen.
 const FAILOVER_TIME: Duration = Duration::from_secs(5);
-/// A proxy also acknowledges a listener whose port it cannot bind. The failure is in its next report, within a second.
+/// How long to wait for the report of a failed bind. A proxy also acknowledges a listener whose port it cannot bind,
+/// and reports the failure within a second.
 const BIND_REPORT_TIME: Duration = Duration::from_millis(1500);
-/// Proxies that are named.
+/// The maximum number of proxies that the output names.
 const NAMED_MAX: usize = 20;
 
 /// Whether a command waits for the proxies.
@@ -58,8 +59,8 @@ impl WaitFlags {
         self.wait
     }
 
-    /// `revisions`: those of the changes; none for the newest. Fails only if no member responds. `opens_ports`: the
-    /// change may add listeners.
+    /// Waits until the proxies run the changes with these `revisions`; without any, the newest change. Fails only if no
+    /// member responds. `opens_ports` says that the change may add listeners.
     pub(super) async fn wait_for(
         &self,
         client: &Client,

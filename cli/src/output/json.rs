@@ -11,7 +11,8 @@ use serde_json::{Map, Value, json};
 use std::io::{Result, Write};
 use types::{LeaseId, Revision};
 
-/// `hex`: print the IDs of members and cluster in hexadecimal. As in etcdctl, only responses with members do so.
+/// Prints a response as JSON. With `hex`, the IDs of members and cluster are hexadecimal. As in etcdctl, that applies
+/// only to responses with members.
 pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> Result<()> {
     serde_json::to_writer(&mut *out, &document(response, hex))?;
     writeln!(out)

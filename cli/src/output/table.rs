@@ -92,7 +92,7 @@ pub(crate) fn columns(header: &[&str], rows: &[Vec<String>], out: &mut dyn Write
 /// A table as [`columns`] prints it, whose rows arrive over time. A column widens when a later row needs it.
 pub(crate) struct GrowingTable<'a> {
     header: &'a [&'a str],
-    /// Empty until the header is printed.
+    /// The width of each column. Empty until the header is printed.
     widths: Vec<usize>,
 }
 

@@ -77,7 +77,8 @@ pub(crate) fn runtime(command: Option<&Command>) -> Builder {
             runtime.worker_threads(PROXY_CONTROL_THREADS);
         }
         Some(Command::Server(_)) => {}
-        // The other commands may start the user's programs, which would inherit the disabled huge pages.
+        // The other commands restore transparent huge pages, because the user's programs that they may start would
+        // inherit the disabled setting.
         _ => huge_pages::restore(),
     }
     runtime

@@ -7,8 +7,8 @@ use std::{
 
 use crate::{failure::Failure, signals};
 
-/// The kubelet shows this file in the pod's status once the container has stopped. It does not show the output of a
-/// hook.
+/// The file for the error message. The kubelet shows it in the pod's status once the container has stopped, but does
+/// not show the output of a hook.
 const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// Waits until the proxy of this Kubernetes pod is ready, for at most a minute
@@ -43,7 +43,7 @@ impl Args {
             io::stderr(),
             "Waiting for the node agent. If it runs on this node, the pod's condition meshstore.io/InMesh shows any failure."
         )?;
-        // After a failure, the kubelet would wait for up to five minutes before it tries again.
+        // The wait has no time limit, because after a failure the kubelet would back off for up to five minutes.
         let provided = async {
             match awaited {
                 Awaited::Rules => run::pod::wait_for_rules().await?,

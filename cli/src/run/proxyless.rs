@@ -35,7 +35,7 @@ impl Args {
     ) -> Result<(), Failure> {
         self.check_proxyless()?;
         "grpc".clone_into(&mut self.protocol);
-        // For the health check only: callers reach the application directly.
+        // Only the health check needs the loopback ports, because callers reach a proxyless application directly.
         self.publish_loopback = true;
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let temporary = private_temporary_dir("meshstore-grpc-")?;

@@ -23,7 +23,7 @@ pub(super) struct AuthFlags {
 }
 
 impl AuthFlags {
-    /// `client_cert_auth`: the value of `--client-cert-auth`.
+    /// Resolves the flags and their defaults. `client_cert_auth` is the value of `--client-cert-auth`.
     pub(super) fn resolve(self, client_cert_auth: bool) -> AuthConfig {
         let default = AuthConfig::default();
         let ttl = self.auth_token_ttl.map(|seconds| Duration::from_secs(seconds.into()));

@@ -6,7 +6,8 @@ use store::AutoCompaction;
 
 use crate::{duration, failure::Failure};
 
-/// Without a retention. An SLO rolls back a change of the last hour, and needs the version before it.
+/// The compaction without `--auto-compaction-retention`. It keeps two hours, because an SLO rolls back a change of the
+/// last hour, and needs the version before that change.
 const DEFAULT: AutoCompaction = AutoCompaction::WhenHalfFull(Duration::from_hours(2));
 
 /// The unit of a retention.

@@ -55,7 +55,7 @@ pub(super) fn read(path: &Path) -> Result<Args, Failure> {
 /// An error in a file.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Diagnostic {
-    /// Starts at 1. 0 if unknown.
+    /// The line number, from 1. It is 0 if it is unknown.
     line: u64,
     /// `SECTION.KEY` or `KEY`. Empty if the error is not about a key.
     field: String,
@@ -108,7 +108,7 @@ impl KeyFlag {
         let (message, suggestion) = match error.kind() {
             ErrorKind::UnknownArgument => ("unknown key".to_owned(), self.similar_key(&error)),
             ErrorKind::InvalidValue | ErrorKind::ValueValidation => (error_text(&error), String::new()),
-            // It requires another key, which the file may have.
+            // Any other error means that this key requires another one, which the file may have.
             _ => return None,
         };
         Some(Diagnostic { line: self.line, field: self.field.clone(), message, suggestion })

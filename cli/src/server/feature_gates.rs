@@ -12,7 +12,7 @@ use crate::bool_flags;
 /// A feature gate.
 struct Gate {
     name: &'static str,
-    /// Its flag in etcd 3.5. Empty for newer gates.
+    /// The gate's flag in etcd 3.5. Empty for newer gates.
     old_flag: &'static str,
     enabled: Enabled,
 }
@@ -20,11 +20,11 @@ struct Gate {
 /// What happens when a gate is enabled.
 #[derive(Clone, Copy)]
 enum Enabled {
-    /// It works, or has no effect.
+    /// The gate works, or has no effect.
     Accepted,
     /// A warning says what meshstore does instead.
     Warning(&'static str),
-    /// It is an error, with this advice.
+    /// Enabling the gate is an error, with this advice.
     Rejected(&'static str),
 }
 

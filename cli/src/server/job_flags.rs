@@ -11,7 +11,7 @@ use server::{
 use super::variable;
 use crate::duration::parse_ttl;
 
-/// All members should have the same. One of them does the work.
+/// Flags of the CA's renewal and of backups. All members should have the same, and one member does the work.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "CA renewal and backups")]
 pub(super) struct JobFlags {

@@ -50,7 +50,7 @@ impl KubernetesFlags {
         self.kubernetes.unwrap_or_default()
     }
 
-    /// `None` without `--kubernetes`.
+    /// Resolves the flags. `None` without `--kubernetes`.
     pub(super) fn resolve(self, jobs: &JobFlags) -> Result<Option<KubernetesSettings>, Failure> {
         if !self.is_enabled() {
             return Ok(None);

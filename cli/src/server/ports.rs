@@ -134,7 +134,8 @@ impl PortFlags {
         Ok(listeners)
     }
 
-    /// `advertised`: the URLs that this member advertises to clients.
+    /// The allowed CORS origins and host names of the client port. `advertised` has the URLs that this member
+    /// advertises to clients.
     pub(super) fn access(&self, advertised: &[String]) -> HttpAccess {
         let hosts = || advertised.iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
         HttpAccess {
@@ -201,7 +202,7 @@ fn host_port(text: &str) -> Result<String, String> {
 
 /// This host's address on the default route, or loopback without one.
 fn default_route_address() -> IpAddr {
-    // An address that is reserved for documentation.
+    // This address is reserved for documentation, so only the default route matches it.
     let external = SocketAddr::from(([192, 0, 2, 1], 1));
     net::source_address(external).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }

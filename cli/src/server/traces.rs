@@ -41,7 +41,7 @@ fn address(text: &str) -> Result<String, String> {
 }
 
 impl TraceFlags {
-    /// `None`: no traces are sent.
+    /// Resolves the flags. `None` if no traces are sent.
     pub(super) fn resolve(self) -> Option<TraceConfig> {
         let default = TraceConfig::default();
         self.enable_distributed_tracing.unwrap_or_default().then(|| TraceConfig {

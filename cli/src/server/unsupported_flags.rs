@@ -50,7 +50,7 @@ const NO_ROTATION: &str = "use logrotate with copytruncate";
 const NO_PPROF: &str =
     "profiles are not served: use perf instead. The flag is accepted, because etcd's sample configuration has it";
 const NO_V2: &str = "API v2 and its proxy are not supported";
-/// etcd's default.
+/// etcd's default configuration of log rotation.
 const ROTATION: &str = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
 pub(super) const FLAGS: &[UnsupportedFlag] = &[

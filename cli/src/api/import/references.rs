@@ -79,7 +79,8 @@ impl Resolver<'_> {
             let metadata = fs::metadata(&file).ok().filter(fs::Metadata::is_file);
             self.charge(metadata.ok_or_else(|| format!("there is no file {}", file.display()))?.len())?;
             let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-            // The parser's message would quote a file that the author of the document has chosen.
+            // The parser's message is dropped, because it could quote any local file that the document's author has
+            // named.
             let parsed = parse(&text).map_err(|_| "the file is neither JSON nor YAML")?;
             self.files.insert(file.clone(), parsed);
         }

@@ -43,7 +43,7 @@ fn print(status: &SnapshotStatus, format: Format, out: &mut dyn Write) -> io::Re
     let SnapshotStatus { hash, revision, total_keys, total_bytes, version } = status;
     match format {
         Format::Simple => {
-            // Like etcdutl 3.5, without an empty last column.
+            // An empty version column is left out, which gives the output of etcdutl 3.5.
             let columns = columns(status);
             let shown = if version.is_empty() { &columns[..4] } else { &columns[..] };
             writeln!(out, "{}", shown.join(", "))

@@ -24,7 +24,7 @@ pub(super) struct Report {
 /// One call of a script's entry point.
 #[derive(Debug, Serialize)]
 pub(super) struct Run {
-    /// `NAMESPACE/NAME`.
+    /// The script's resource, as `NAMESPACE/NAME`.
     pub(super) script: String,
     pub(super) on: Direction,
     /// Calls and log entries in their order, and then the changes or the error.
