@@ -62,8 +62,8 @@ impl UsageTable {
 }
 
 fn csv_field(cell: &str) -> String {
-    // An editor chooses the names of operations, and a spreadsheet would run these as formulas. Some split at `;`, even
-    // in quotes.
+    // Cells that look like formulas are escaped, because an editor chooses the names of operations, and a spreadsheet
+    // would run them. Some spreadsheets split a cell at `;`, even in quotes.
     let escape_formula = |part: &str| {
         let is_formula = part.trim_start_matches([' ', '\t', '\r', '\n', '"']).starts_with(['=', '+', '-', '@']);
         if is_formula { format!("'{part}") } else { part.to_owned() }

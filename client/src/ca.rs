@@ -76,7 +76,8 @@ impl Client {
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
         };
         let created = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
-        // A member that does not support roles issues an administrator's certificate.
+        // The role is checked, because an older member that does not support roles issues an administrator's
+        // certificate instead.
         if SpiffeId::parse(&created.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
             let text = format!("the server issued {} instead: revoke it, and upgrade all members", created.spiffe_id);
             return Err(ClientError::Rejected { code: tonic::Code::FailedPrecondition, text });

@@ -9,9 +9,9 @@ use proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// Its name; empty until it has started once.
+    /// The member's name; empty until it has started once.
     pub name: String,
     /// URLs for other members.
     pub peer_urls: Vec<String>,

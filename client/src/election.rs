@@ -55,7 +55,8 @@ impl Leadership {
         self.while_leading(Op::Put(put)).await
     }
 
-    /// A session that campaigned before still has its key, perhaps with another proposal.
+    /// Publishes `proposal` unless the leader's key has it already. A session that campaigned before still has its key,
+    /// perhaps with another proposal.
     async fn proclaim_if_changed(&self, proposal: Bytes) -> Result<(), ClientError> {
         let found = self.client.get(Get::key(self.key.clone())).await?;
         if found.kvs.first().is_some_and(|kv| kv.value != proposal) { self.proclaim(proposal).await } else { Ok(()) }

@@ -160,7 +160,7 @@ fn cause(status: &Status) -> String {
         text = error.to_string();
         link = error.source();
     }
-    // A TLS alert, parsed as HTTP/2.
+    // This error means that the server has sent a TLS alert, which a plaintext client has parsed as an HTTP/2 frame.
     if text.contains("frame with invalid size") { ClientError::TLS_SERVER.to_owned() } else { text }
 }
 

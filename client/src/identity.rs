@@ -36,7 +36,7 @@ impl Client {
         &self,
         request: IssueCertificateRequest,
     ) -> Result<IssueCertificateResponse, ClientError> {
-        // Idempotent: a retry gets the same certificate.
+        // The call may always be retried, because a retry gets the same certificate.
         rpc!(self, Retry::Always, CertificateAuthorityClient::issue_certificate(request))
     }
 

@@ -89,7 +89,7 @@ impl Get {
 
 /// A write of a key. Source: etcd v3 `PutRequest`.
 #[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
-// Without the value, which may be a secret.
+// `Debug` omits the value, which may be a secret.
 #[debug("Put {{ key: {key:?}, lease: {lease:?}, .. }}")]
 pub struct Put {
     /// The key.
@@ -189,7 +189,7 @@ impl Header {
 
 /// A key and its value at some revision.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
-// Without the value, which may be a secret.
+// `Debug` omits the value, which may be a secret.
 #[debug("KeyValue {{ key: {key:?}, mod_revision: {mod_revision:?}, version: {version}, .. }}")]
 pub struct KeyValue {
     /// The key.

@@ -52,7 +52,7 @@ impl Tenure {
 /// What the work of one candidate has reported. The grace period outlasts a tenure.
 #[derive(Clone, Copy, Debug)]
 struct Failures {
-    /// `None` while the work succeeds.
+    /// Since when the work has been failing. `None` while it succeeds.
     since: Option<Instant>,
     grace_period: Duration,
 }
@@ -87,7 +87,7 @@ async fn grace_period_elapsed(failures: &watch::Sender<Failures>) {
 #[derive(Debug, Default)]
 pub(crate) struct Campaigns {
     resigned: CancellationToken,
-    /// Those that hold a lock or wait for one.
+    /// The campaigns that hold a lock or wait for one.
     sessions: TaskTracker,
 }
 

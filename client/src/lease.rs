@@ -30,7 +30,7 @@ pub struct LeaseResponse {
     pub revision: Revision,
     /// The lease.
     pub id: LeaseId,
-    /// Its time to live from now on, which may be longer than requested.
+    /// The lease's time to live from now on, which may be longer than requested.
     pub ttl: Duration,
 }
 

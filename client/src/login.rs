@@ -33,7 +33,7 @@ impl Password {
         Self(Zeroizing::new(password))
     }
 
-    /// Whether it is empty.
+    /// Whether the password is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -47,9 +47,9 @@ impl Password {
 /// A user to log in as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
+    /// The user's name.
     pub name: String,
-    /// Its password.
+    /// The user's password.
     pub password: Password,
 }
 

@@ -24,13 +24,13 @@ pub struct StatusResponse {
     pub db_size_quota_bytes: i64,
     /// The leader. 0 if there is none.
     pub leader: u64,
-    /// The last index of its log.
+    /// The last index of the member's log.
     pub raft_index: u64,
-    /// Its Raft term.
+    /// The member's Raft term.
     pub raft_term: u64,
     /// The last applied index.
     pub raft_applied_index: u64,
-    /// Its errors, such as alarms.
+    /// The member's errors, such as alarms.
     pub errors: Vec<String>,
     /// Whether it is a learner (a non-voting member).
     pub is_learner: bool,

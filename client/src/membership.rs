@@ -16,7 +16,7 @@ use crate::{
 /// The member that a token is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewMember {
-    /// Its name.
+    /// The name of the new member.
     pub name: String,
     /// Time until the member token expires, in whole seconds. `None` is one hour.
     pub ttl: Option<Duration>,

@@ -98,7 +98,7 @@ impl Mirror {
         }
     }
 
-    /// Leases are not mirrored.
+    /// The operation that writes a key at the destination. Leases are not mirrored.
     fn put(&self, key: &Bytes, value: Bytes) -> Op {
         Op::Put(Put::new(self.renamed(key), value))
     }

@@ -34,7 +34,7 @@ impl Client {
 }
 
 impl Session {
-    /// Its lease.
+    /// The session's lease.
     pub fn lease(&self) -> LeaseId {
         self.keep_alive.id()
     }

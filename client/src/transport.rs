@@ -57,9 +57,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// When a failed call may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// After any failure. This suits reads and other idempotent calls.
+    /// The call is retried after any failure. This suits reads and other idempotent calls.
     Always,
-    /// Only if the request was not sent. This suits writes.
+    /// The call is retried only if the request was not sent. This suits writes.
     IfUnsent,
 }
 
@@ -285,7 +285,8 @@ impl PreferredEndpoint<'_> {
         }
     }
 
-    /// `Err` fails the call. `Ok` allows a retry, and is the error if there is no time for one.
+    /// Handles a failed attempt. `Err` fails the call. `Ok` allows a retry, and holds the error to return if there is
+    /// no time for one.
     fn failed(&self, retry: Retry, status: &Status) -> Result<ClientError, ClientError> {
         let failure = FailureKind::of(status);
         if failure == FailureKind::Responded {

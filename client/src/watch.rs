@@ -75,7 +75,7 @@ pub enum Event {
     Delete {
         /// The key.
         key: Bytes,
-        /// The revision that deleted it.
+        /// The revision that deleted the key.
         revision: Revision,
         /// The previous key-value, if requested. `None` if the previous revision is compacted.
         prev: Option<KeyValue>,
@@ -167,7 +167,7 @@ impl ProgressRequester {
     /// request already.
     pub fn request(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-        // This comes before sending, because the response may be faster than this function.
+        // The flag is set before the request is sent, because the response may arrive before this function returns.
         let was_requested = self.requested.swap(true, Ordering::Relaxed);
         let sent = self
             .requests
@@ -424,7 +424,7 @@ impl Cursor {
 }
 
 impl WatchFailure {
-    /// Only errors that any endpoint would return cancel the watch.
+    /// Classifies the status of a failed stream. Only errors that any endpoint would return cancel the watch.
     fn of(status: Status) -> Self {
         use Code::{
             DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied, Unauthenticated,

@@ -14,9 +14,9 @@ use crate::{
 #[derive(Debug)]
 pub struct ResourceWatch {
     client: Client,
-    /// Its revision is that of the last response.
+    /// The request that resumes the watch. Its revision is that of the last response.
     request: WatchRequest,
-    /// `None` between two connections.
+    /// The stream of responses. `None` between two connections.
     responses: Option<Streaming<WatchResponse>>,
     backoff: Backoff,
 }
