@@ -18,8 +18,8 @@ pub(crate) struct AdminClient {
 }
 
 impl AdminClient {
-    /// `credentials`: the directory written by `cluster bootstrap`; `mesh`: the server's control plane port. Connects
-    /// on first use.
+    /// Creates a client, which connects on first use. `credentials` is the directory written by `cluster bootstrap`,
+    /// and `mesh` the server's control plane port.
     pub(crate) fn new(credentials: &Path, mesh: SocketAddr) -> anyhow::Result<Self> {
         let file = |name| credentials.join(name);
         let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))

@@ -43,7 +43,7 @@ pub(crate) struct Bookinfo {
     pub(crate) topology: Topology,
     pub(crate) dir: DemoDir,
     examples: ExamplesDir,
-    /// `None` until the cluster is bootstrapped.
+    /// The administrator's client. `None` until the cluster is bootstrapped.
     admin: Option<AdminClient>,
     client: Client,
     processes: Processes,
@@ -97,7 +97,8 @@ impl Bookinfo {
         terminal.done(&format!("{} apps, their sidecars and the gateway started", topology.pods.len()), since);
 
         let since = Instant::now();
-        // Earlier requests would fail, and the dashboard would show it.
+        // No request is sent before the proxies have their endpoints. It would fail, and the dashboard would show the
+        // failure.
         self.processes.watch(proxies_synced(topology, client)).await?;
         self.processes.watch(page_complete(topology, client)).await?;
         terminal.done("page is complete through gateway and sidecars", since);

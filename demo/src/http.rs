@@ -37,11 +37,11 @@ pub(crate) enum HttpError {
 /// A response with its whole body.
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
-    /// Any status, errors too.
+    /// The status, which may be that of an error.
     pub(crate) status: StatusCode,
     /// The headers as received.
     pub(crate) headers: HeaderMap,
-    /// At most [`BODY_BYTES_MAX`].
+    /// The body, at most [`BODY_BYTES_MAX`] long.
     pub(crate) body: Bytes,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Call<'a> {
     pub(crate) path: &'a str,
     /// All other headers.
     pub(crate) headers: HeaderMap,
-    /// Covers the connection and the whole body.
+    /// The timeout, which covers the connection and the whole body.
     pub(crate) timeout: Duration,
 }
 

@@ -132,7 +132,8 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     }
 }
 
-/// Users may kill processes to see what the dashboard says. Only the server is needed.
+/// Reports each app or proxy that exits, and fails only if the server does. Users may kill processes to see what the
+/// dashboard says.
 async fn report_exits(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     loop {
         let name = bookinfo.next_exit().await?;
@@ -203,9 +204,9 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) -> anyhow::Result<
 /// The directory of the demo's files.
 #[derive(Debug)]
 enum WorkDir {
-    /// Removed when dropped.
+    /// A temporary directory, which is removed when dropped.
     Temporary(tempfile::TempDir),
-    /// From `--dir`, kept.
+    /// The directory of `--dir`, which is kept.
     Given(PathBuf),
 }
 

@@ -73,7 +73,7 @@ pub(crate) struct Process {
     pub(crate) name: String,
     log: PathBuf,
     child: Child,
-    /// Never written to. The child stops when it closes.
+    /// The child's standard input, which is never written to. The child stops when it closes.
     _stdin: Option<ChildStdin>,
 }
 
@@ -92,12 +92,12 @@ impl Process {
             .process_group(0)
             .kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", command_line.name))?;
-        // Otherwise `Child::wait` closes it.
+        // The standard input is taken out of the child, because `Child::wait` would close it, which stops the child.
         let stdin = child.stdin.take();
         Ok(Self { name: command_line.name.clone(), log, child, _stdin: stdin })
     }
 
-    /// Waits until it exits. Cancel safe.
+    /// Waits until the process exits. Cancel safe.
     pub(crate) async fn exited(&mut self) -> anyhow::Result<ExitStatus> {
         self.child.wait().await.with_context(|| format!("cannot wait for {}", self.name))
     }
@@ -120,7 +120,7 @@ impl Process {
         self.child.kill().await.with_context(|| format!("cannot kill {}", self.name))
     }
 
-    /// The tail of its log, for an error message.
+    /// The tail of the process's log, for an error message.
     pub(crate) fn log_tail(&self) -> String {
         tail(&self.log).unwrap_or_default()
     }

@@ -19,7 +19,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// `logs`: the directory of the log files.
+    /// Creates an empty list of processes, whose log files go into the directory `logs`.
     pub(crate) fn new(logs: PathBuf) -> Self {
         Self { logs, processes: Vec::new() }
     }

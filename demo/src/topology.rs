@@ -36,7 +36,7 @@ pub(crate) const WORKLOADS: [Workload; 6] = [
 ];
 
 impl Workload {
-    /// For example `reviews-v2`.
+    /// The workload's name, for example `reviews-v2`.
     pub(crate) fn name(self) -> String {
         format!("{}-{}", self.app, self.version)
     }

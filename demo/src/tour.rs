@@ -40,7 +40,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plaintext_rejected(bookinfo).await?);
     report.add(authorization::unauthorized_denied(bookinfo).await?);
-    // Before the next step, after which the product API needs a JWT.
+    // This step must run before the next one, after which the product API needs a JWT.
     report.add(api_keys::limited_by_plan(bookinfo).await?);
     report.add(edge::jwt_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);

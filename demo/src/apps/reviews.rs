@@ -61,7 +61,8 @@ async fn reviews(
 }
 
 impl Reviews {
-    /// `None` if the ratings service failed: the reviews are shown without stars.
+    /// Gets the stars from the ratings service. `None` if that service failed: the reviews are then shown without
+    /// stars.
     async fn ratings(&self, id: u32, stars: Stars, incoming: &HeaderMap) -> Option<Value> {
         let path = format!("/ratings/{id}");
         let response = self.upstream.json("ratings", &path, headers::forwarded(incoming), stars.timeout).await;

@@ -46,7 +46,8 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    /// `outbound`: the sidecar's outbound HTTP port. Without it, calls go to the address of the service's name.
+    /// Creates a client that calls through `outbound`, the sidecar's outbound HTTP port. Without that port, calls go to
+    /// the address of the service's name.
     pub(super) fn new(outbound: Option<SocketAddr>) -> Self {
         Self { client: Client::new(), outbound }
     }

@@ -12,9 +12,9 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A host of its own, so that the page and the other steps need no key.
+/// The API product's host. It has a host of its own, so that the page and the other steps need no key.
 const HOST: &str = "api.bookinfo.example.com";
-/// Requests per minute.
+/// The rate limit of the plan, in requests per minute.
 const LIMIT: usize = 5;
 const REQUESTS: usize = 8;
 
@@ -25,7 +25,8 @@ pub(super) async fn limited_by_plan(bookinfo: &Bookinfo) -> anyhow::Result<StepR
         command_lines::administration(&bookinfo.dir, &bookinfo.topology, &args).run().await
     };
     let client = Client::new();
-    // The gateway closes the connections that it has accepted before the product, which can race with a request.
+    // A request may get no response, because the gateway closes the connections that it has accepted before the product
+    // was applied.
     let status = async |headers: &HeaderMap| {
         let headers = headers.clone();
         let call = Call { to: bookinfo.topology.page, host: HOST, path: "/api/v1/products", headers, timeout: TIMEOUT };

@@ -50,7 +50,8 @@ pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<StepResu
         let call = Call { to: bookinfo.topology.page, host: HOST, path, headers, timeout: TIMEOUT };
         Ok::<_, anyhow::Error>(client.get(call).await?.status)
     };
-    // The gateway closes the connections that it has accepted before the policy, which can race with a request.
+    // A failed request is retried, because the gateway closes the connections that it has accepted before the policy
+    // was applied.
     let is_required = async || Ok(request_status(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
     eventually("the policy for the product API", is_required).await?;
     let without = request_status(API, None).await?;

@@ -21,7 +21,7 @@ pub(super) async fn local_first(load: &LoadGenerator) -> StepResult {
     row("both clusters serve reviews", "only the east's", &results, remote(&results) == 0)
 }
 
-/// The sidecars get SIGKILL, so they cannot deregister.
+/// Kills the sidecars of the local reviews under traffic. They get SIGKILL, so they cannot deregister.
 pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, ()) = during(load, async |mut counter| {
         counter.more().await?;

@@ -31,7 +31,8 @@ pub(super) async fn rolled_back(bookinfo: &Bookinfo) -> anyhow::Result<StepResul
         anyhow::Ok(probe.send().await?.status)
     };
     let file = bookinfo.write("misspelled.yaml", MISSPELLED)?;
-    // The server has just been restarted, and knows only the calls that were reported since.
+    // Each attempt sends a request first. The server has just been restarted, and `mesh plan` knows only the calls that
+    // were reported since.
     let warns = async || {
         status().await?;
         Ok(bookinfo.mesh(&["plan", "-f", &file]).await?["broken"].as_u64() > Some(0))

@@ -127,7 +127,7 @@ pub(super) struct LoadGenerator {
 }
 
 impl LoadGenerator {
-    /// `page`: the gateway's address.
+    /// Creates a load generator for the gateway at the address `page`.
     pub(super) fn new(page: SocketAddr) -> Self {
         Self { page, client: Client::new() }
     }

@@ -25,7 +25,7 @@ const END_USER: HeaderName = HeaderName::from_static("end-user");
 #[derive(Debug)]
 pub(super) struct Probe<'a> {
     pub(super) pod: &'a Pod,
-    /// For example `reviews:9080`.
+    /// The service to call, for example `reviews:9080`.
     pub(super) host: &'static str,
     pub(super) path: &'static str,
     pub(super) user: Option<&'static str>,

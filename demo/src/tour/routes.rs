@@ -116,7 +116,8 @@ pub(super) async fn delay(
             types::rounded_duration(others.median()),
             types::rounded_duration(another)
         ),
-        // The first delayed response comes this much later than the new route.
+        // The injected delay is subtracted, because the first delayed response arrives that much later than the new
+        // route.
         propagation: Some(shown.saturating_sub(DELAY)),
         passed: his.all_saw(V2, Stars::Black)
             && his.median() >= DELAY

@@ -15,7 +15,7 @@ pub(super) const SIGNED_OUT: &str = "session=; Path=/; Max-Age=0; HttpOnly; Same
 pub(super) struct User(String);
 
 impl User {
-    /// `None` if the text is not a valid name.
+    /// Parses a user's name. `None` if the text is not a valid name.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
         let valid = (1..=USER_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain);
