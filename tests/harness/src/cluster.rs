@@ -27,7 +27,7 @@ pub struct Cluster {
 pub struct Member {
     pub name: String,
     process: Option<Process>,
-    /// How often it was started.
+    /// How often the member was started.
     starts: usize,
     pub data: PathBuf,
     pub etcd: SocketAddr,
@@ -291,18 +291,18 @@ impl Cluster {
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
         let args = prefix.iter().copied().chain(common).chain(clients);
         let args: Vec<_> = args.chain(member.flags.iter().map(String::as_str)).collect();
-        // Each run has its own log file.
+        // Each start of a member has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());
         member.process = Some(Process::start(&log, args[0], &args[1..], self.dir.path()));
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     pub fn kill(&mut self, at: usize) {
         self.members[at].process.take().unwrap().kill();
     }
 
-    /// SIGTERM. Returns the exit code.
+    /// Stops a member with SIGTERM. Returns the exit code.
     pub async fn stop(&mut self, at: usize) -> Option<i32> {
         let process = self.members[at].process.take().unwrap();
         process.terminate();

@@ -17,7 +17,7 @@ pub async fn output(command: &mut tokio::process::Command) -> Output {
         }
     }
     let output = command.kill_on_drop(true).output().await.unwrap_or_else(|error| panic!("{source}: {error}"));
-    // A shell may have redirected the errors.
+    // Standard output is searched too, because a shell may have redirected the errors there.
     assert_no_panic(&source, &[&output.stdout[..], &output.stderr].concat());
     output
 }

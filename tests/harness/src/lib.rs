@@ -97,7 +97,8 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, condition:
             if let Some(value) = condition().await {
                 return value;
             }
-            // A check that runs a command would otherwise take a whole core from the processes that it waits for.
+            // The pause grows with the time that the check takes. A check that runs a command would otherwise take a
+            // whole core from the processes that it waits for.
             tokio::time::sleep((2 * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
     };

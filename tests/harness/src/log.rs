@@ -1,4 +1,4 @@
-//! The output of processes. A test fails if it has a panic.
+//! Captures the output of processes. A test fails if that output has a panic.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,7 @@ const PANIC: &str = " panicked at ";
 /// prints its tail if the test fails.
 #[derive(Debug)]
 pub struct Log {
-    /// Stays readable when another log replaces this one, or its directory is deleted.
+    /// The open log file. It stays readable when another log replaces this one, or its directory is deleted.
     file: File,
     path: PathBuf,
     expects_panic: bool,
@@ -26,7 +26,7 @@ pub struct Log {
 impl Log {
     /// An empty log in place of the file at `path`.
     pub fn create(path: PathBuf) -> Self {
-        // Fails if there is none.
+        // An error is ignored, because there may be no earlier file.
         let _ = fs::remove_file(&path);
         let file = File::options().create_new(true).read(true).append(true).open(&path).unwrap();
         Self { file, path, expects_panic: false }
@@ -37,7 +37,7 @@ impl Log {
         Self { file: tempfile::tempfile().unwrap(), path: "a temporary log".into(), expects_panic: false }
     }
 
-    /// For the standard output or standard error of a command.
+    /// A handle that sends a command's standard output or standard error to this log.
     pub fn stdio(&self) -> Stdio {
         self.file.try_clone().unwrap().into()
     }
@@ -60,7 +60,8 @@ impl Drop for Log {
         if thread::panicking() {
             let tail = &text[text.floor_char_boundary(text.len().saturating_sub(TAIL_BYTES))..];
             eprintln!("---- end of {}:\n{tail}", self.path.display());
-            // It may be the cause, and too early for the tail.
+            // A panic of the process is printed too, because it may be the cause of the failure, and lie before the
+            // tail.
             eprint!("{}", find_panic(&text).unwrap_or_default());
         } else if !self.expects_panic {
             assert_no_panic(&self.path.to_string_lossy(), text.as_bytes());

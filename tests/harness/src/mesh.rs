@@ -56,7 +56,7 @@ impl Mesh {
         let tokens = service_accounts
             .iter()
             .flat_map(|service_account| ["--join-token".to_owned(), format!("default/{service_account}")]);
-        // Many tests call a sidecar in plaintext.
+        // The mesh is permissive, because many tests call a sidecar in plaintext.
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local", "--mtls", "permissive"];
         let bootstrap = bootstrap.map(str::to_owned).into_iter();
         let dirs =
@@ -91,7 +91,7 @@ impl Mesh {
         administrator(self.dir.path(), self.address)
     }
 
-    /// SIGKILL.
+    /// Kills the server with SIGKILL.
     pub fn kill_server(&mut self) {
         self.processes[0].kill();
     }
@@ -106,7 +106,8 @@ impl Mesh {
     /// Restarts the server with one more address of the client port, which has a certificate of the mesh.
     pub async fn open_secure_client_port(&mut self) -> SocketAddr {
         let address = free_port();
-        // Only a server that was bootstrapped for the network takes that certificate.
+        // The test writes the saved addresses, because only a server that was bootstrapped for the network uses the
+        // mesh's certificate on its client port.
         let saved = serde_json::json!({
             "listen-client-urls": [],
             "advertise-client-urls": [],
@@ -246,7 +247,7 @@ impl Mesh {
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
         let labels = format!("app={app},version=v1");
-        // The label `app` with another value than the service account's name has to be bound.
+        // The join token has to bind the label `app` if its value is not the service account's name.
         let token = if app == service_account {
             self.token_file(service_account)
         } else {

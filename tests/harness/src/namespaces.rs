@@ -36,7 +36,8 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Hosts that this process can reach. `None` if the machine does not allow it; this is reported.
+    /// Builds a network of hosts that this process can reach. If the machine does not allow that, it reports the
+    /// skipped test and returns `None`.
     pub fn build(hosts: usize) -> Option<Self> {
         let (name, number) = name();
         let network = u8::try_from(number % 250).unwrap();
@@ -44,8 +45,8 @@ impl Namespaces {
         Self { name, hosts: (0..hosts).map(address).collect(), outside: Some(address(hosts)) }.connect()
     }
 
-    /// Hosts with these addresses, which only reach each other. `None` if the machine does not allow it; this is
-    /// reported.
+    /// Builds a network of hosts with these addresses, which only reach each other. If the machine does not allow that,
+    /// it reports the skipped test and returns `None`.
     pub fn isolated(hosts: &[Ipv4Addr]) -> Option<Self> {
         Self { name: name().0, hosts: hosts.to_vec(), outside: None }.connect()
     }
@@ -131,7 +132,7 @@ impl Namespaces {
         for at in 0..self.hosts.len() {
             self.change(&["-n", &self.bridge_netns(), "link", "set", &port(at), "up"]);
             self.change(&["-n", &self.host(at), "neighbour", "flush", "all", "nud", "permanent"]);
-            // Fails if the bandwidth was not limited.
+            // An error is ignored, because the bandwidth may not have been limited.
             let _ = run("tc", &["-n", &self.bridge_netns(), "qdisc", "delete", "dev", &port(at), "root"]);
         }
     }

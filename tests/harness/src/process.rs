@@ -39,7 +39,7 @@ impl Process {
         Self { name: name.to_owned(), child, log, demo: demo.map(PathBuf::from) }
     }
 
-    /// Lets it log panics, for a test that injects one.
+    /// Allows the process to log panics, for a test that injects one.
     #[must_use]
     pub fn expecting_panic(mut self) -> Self {
         self.log.expect_panic();
@@ -51,7 +51,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Waits until it exits.
+    /// Waits until the process exits.
     pub fn wait(&mut self) -> ExitStatus {
         self.child.wait().unwrap()
     }
@@ -61,7 +61,7 @@ impl Process {
         self.child.try_wait().unwrap()
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM to the process.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
@@ -72,13 +72,13 @@ impl Process {
         rustix::process::kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// SIGKILL. Waits until the process has exited.
+    /// Kills the process with SIGKILL, and waits until it has exited.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Its output so far.
+    /// The output of the process so far.
     pub fn log(&self) -> String {
         self.log.text()
     }
@@ -87,10 +87,10 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         let started = children(self.child.id());
-        // Both fail only if the process has exited already.
+        // Killing and waiting fail only if the process has exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // An Envoy of a killed proxy would keep running.
+        // The children are killed too, because the Envoy of a killed proxy would keep running.
         for child in started {
             let _ = rustix::process::kill_process(child, Signal::KILL);
         }

@@ -40,26 +40,26 @@ impl Server {
         Self { process, dir, etcd, mesh, flags }
     }
 
-    /// SIGTERM. Does not wait for the exit.
+    /// Sends SIGTERM to the member, without waiting for its exit.
     pub fn terminate(&self) {
         self.process.terminate();
     }
 
-    /// Waits until it exits. Returns the exit code.
+    /// Waits until the member exits. Returns the exit code.
     pub async fn exit_code(&mut self) -> Option<i32> {
         let process = std::sync::Mutex::new(&mut self.process);
         let status = eventually("the server exits", || async { process.lock().unwrap().exit_status() }).await;
         status.code()
     }
 
-    /// SIGKILL, and a restart on the same data. Waits until it accepts connections.
+    /// Kills the member with SIGKILL, and restarts it on the same data. Waits until it accepts connections.
     pub async fn crash_and_restart(&mut self) {
         self.process.kill();
         self.process = run(self.dir.path(), self.etcd, self.mesh, &self.flags);
         listening(self.etcd).await;
     }
 
-    /// SIGKILL.
+    /// Kills the member with SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill();
     }
@@ -69,7 +69,7 @@ impl Server {
         self.process.id()
     }
 
-    /// Its output since the last start.
+    /// The member's output since its last start.
     pub fn log(&self) -> String {
         self.process.log()
     }

@@ -12,7 +12,7 @@ use super::{
     eventually, skip,
 };
 
-/// Whether strace is installed. If not, this is reported.
+/// Whether strace is installed. If it is not, the test is reported as skipped.
 pub fn has_strace() -> bool {
     let found = run("strace", &["--version"]).map_err(|error| format!("{error}; `scripts/setup.sh test` installs it"));
     or_skip(Requirement::STRACE, found).is_some()
@@ -28,12 +28,13 @@ pub fn killed_at_sync(n: u32) -> [String; 8] {
 pub struct SyncFault(Child);
 
 impl SyncFault {
-    /// Syncs fail with the named error. `None` if strace is missing or may not attach; this is reported.
+    /// Makes the syncs of a process fail with the named error. If strace is missing or may not attach, it reports the
+    /// skipped test and returns `None`.
     pub async fn fail(process: u32, error: &str) -> Option<Self> {
         Self::inject(&format!("error={error}"), process).await
     }
 
-    /// Each sync takes this much longer.
+    /// Makes each sync of a process take this much longer.
     pub async fn stall(process: u32, longer: Duration) -> Option<Self> {
         Self::inject(&format!("delay_enter={}", longer.as_micros()), process).await
     }
@@ -58,7 +59,7 @@ impl SyncFault {
 
 impl Drop for SyncFault {
     fn drop(&mut self) {
-        // Both fail only if strace has exited already.
+        // Killing and waiting fail only if strace has exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

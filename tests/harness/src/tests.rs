@@ -1,4 +1,4 @@
-//! The harness fails the tests that it has to fail.
+//! Checks that the harness fails the tests that it has to fail.
 
 use std::{fs, path::Path};
 
