@@ -23,7 +23,8 @@ pub(crate) async fn members(context: &RunContext, deadline: Instant) -> Result<V
             Ok(list) => {
                 let host = |url: &String| url.strip_prefix("https://")?.split(':').next().map(str::to_owned);
                 let hosts = list.members.iter().filter_map(|member| member.peer_urls.first().and_then(host));
-                // If the response to an addition was lost, that member was never started.
+                // Only started members count. If the response to a member's addition was lost, that member is listed
+                // but was never started.
                 let started = context.hosts();
                 return Ok(hosts.filter(|host| started.contains(host)).collect());
             }

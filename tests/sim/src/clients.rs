@@ -166,7 +166,7 @@ pub(crate) async fn compact(context: RunContext, client_id: u32) -> TaskResult {
         let revision = context.observed() - rng.random_range(0..=10);
         if let Some(revision) = Revision::new(revision).filter(|revision| revision.get() > 1) {
             context.compact(revision.get());
-            // The revision may be compacted already, or the call may fail.
+            // An error is ignored: the revision may be compacted already, or a fault may fail the call.
             drop(client.compact(revision, rng.random_bool(0.2)).await);
         }
     }

@@ -161,7 +161,7 @@ impl RunContext {
         done
     }
 
-    /// Whether such a client is still running.
+    /// Whether a client that acts during the faults is still running.
     pub(crate) fn has_active_clients(&self) -> bool {
         self.0.active_clients.get() > 0
     }

@@ -108,7 +108,7 @@ impl FaultInjector {
                     }
                 }
             }
-            // Client tasks inject these.
+            // Client tasks inject membership changes and compactions themselves.
             Fault::Churn | Fault::Compaction => {}
         }
     }
@@ -157,7 +157,8 @@ impl FaultInjector {
         self.start_after_shutdown(sim, machines);
     }
 
-    /// A shutdown may take longer than the planned pause: starts such members when they have exited.
+    /// Starts the members that have finished a graceful shutdown late. A shutdown may take longer than the planned
+    /// pause.
     fn start_after_shutdown(&self, sim: &mut Sim<'_>, machines: &[Machine]) {
         for machine in machines.iter().filter(|machine| !self.down.contains_key(machine.name())) {
             if !sim.is_host_running(machine.name()) {
@@ -167,7 +168,7 @@ impl FaultInjector {
     }
 }
 
-/// A removed member is not started again.
+/// Starts a member again, unless it was removed from the cluster.
 fn start(sim: &mut Sim<'_>, machines: &[Machine], name: &str) {
     if machines.iter().any(|machine| machine.name() == name && !machine.is_removed()) {
         sim.bounce(name);

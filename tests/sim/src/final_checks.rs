@@ -45,7 +45,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
         match check_same_data(&context, &members, client_id).await {
             Ok(last) => break last,
             Err(why) if Instant::now() > deadline => return Err(why.into()),
-            // A member may have been removed since it was listed.
+            // The check is retried, because a member may have been removed since it was listed.
             Err(_) => sleep(RETRY_DELAY).await,
         }
     };

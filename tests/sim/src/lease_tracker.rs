@@ -18,7 +18,7 @@ const LATE_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct LeaseTracker {
     requested: BTreeMap<LeaseId, Duration>,
-    /// By key. No key ever has two leases.
+    /// The earliest time at which each key may expire. No key ever has two leases.
     guaranteed: BTreeMap<String, Duration>,
 }
 

@@ -146,7 +146,7 @@ impl Machine {
         result
     }
 
-    /// Runs until it is dropped.
+    /// Keeps recording whether the member is in joint consensus, until the future is dropped.
     async fn poll_joint_consensus(&self, member: &Member) {
         loop {
             self.0.is_in_joint_consensus.store(member.is_in_joint_consensus(), Ordering::Relaxed);

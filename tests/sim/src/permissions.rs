@@ -24,7 +24,7 @@ pub(crate) fn root() -> User {
     user(ROOT)
 }
 
-/// Every user's password is its name.
+/// The user with this name. Every user's password is its name.
 pub(crate) fn user(name: &str) -> User {
     User { name: name.to_owned(), password: Password::new(name.to_owned()) }
 }
@@ -60,9 +60,9 @@ impl Grant {
 /// What is granted or revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
-    /// The role, to the user.
+    /// The user's role.
     Role,
-    /// Access to the keys with this prefix, to the role.
+    /// The role's access to the keys with this prefix.
     Range(String),
 }
 
@@ -72,7 +72,7 @@ struct Change {
     resource: Resource,
     grant: Grant,
     requested: Duration,
-    /// When it was acknowledged. `None` if its outcome is unknown.
+    /// When the change was acknowledged. `None` if its outcome is unknown.
     acknowledged: Option<Duration>,
 }
 

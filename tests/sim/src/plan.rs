@@ -53,7 +53,7 @@ impl Fault {
 /// Everything that is decided before a run begins.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// Everything else is derived from it.
+    /// The seed, from which the rest of the plan is derived.
     pub(crate) seed: u64,
     /// Number of members at the start.
     pub(crate) members: usize,
@@ -81,7 +81,7 @@ pub(crate) struct Plan {
     pub(crate) compaction_batch_limit: usize,
     /// Number of clients that read and write.
     pub(crate) clients: u32,
-    /// Number of keys that they share.
+    /// Number of keys that the clients share.
     pub(crate) keys: u32,
     /// Longest pause of a client between two calls.
     pub(crate) client_pause: Duration,

@@ -23,7 +23,7 @@ use crate::{
     randomness, users, wall_clock, watchers,
 };
 
-/// A run that has not recovered by then never will.
+/// The time limit of the recovery after the faults. A run that has not recovered by then never will.
 const RECOVERY_MAX: Duration = Duration::from_secs(200);
 /// Stack of a run's thread, as large as that of a main thread.
 const STACK_BYTES: usize = 16 << 20;

@@ -141,7 +141,7 @@ struct PermissionUser {
 impl PermissionUser {
     fn range(&mut self, context: &RunContext) -> String {
         match ranges(context).choose(&mut self.rng) {
-            // The user never has access to the keys of other clients.
+            // One request in ten is for the keys of other clients, to which the user never has access.
             Some(Resource::Range(range)) if self.rng.random_bool(0.9) => range.clone(),
             _ => "k".to_owned(),
         }

@@ -12,7 +12,7 @@ use std::{
 /// A finished run.
 pub(crate) struct RunResult {
     pub(crate) passed: bool,
-    /// Its standard output.
+    /// The standard output of the run.
     pub(crate) stdout: String,
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> RunResult 
     if !output.status.success() && log.is_none() {
         stdout.push_str(&String::from_utf8_lossy(&output.stderr));
         if stdout.is_empty() {
-            // Another process has killed it.
+            // A run that fails without any output was killed by another process.
             stdout = format!("seed {seed}: {}", output.status);
         }
     }
