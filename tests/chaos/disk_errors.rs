@@ -9,7 +9,7 @@ use harness::strace::SyncFault;
 
 use crate::run::Run;
 
-/// Much longer than an election takes.
+/// How long a sync hangs. It is much longer than an election takes.
 const STALL: Duration = Duration::from_secs(30);
 
 /// After a failed sync the contents of the disk are unknown. The member stops, and continues after a restart.

@@ -85,7 +85,7 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     harness::commands::run("mv", &[cluster.member(follower).data_dir(), moved.to_str().unwrap()]).unwrap();
     cluster.member_mut(follower).data = moved;
     cluster.start(follower).await;
-    // A member that has just started may still free some of its files.
+    // The disk is filled again at each check, because a member that has just started may still free some of its files.
     let process = &*cluster.member_mut(follower).process().unwrap();
     eventually("it steps aside", || async {
         fill(&volume.path(), DISK_BYTES / 20);
@@ -93,7 +93,7 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     })
     .await;
 
-    // Everything goes through the member with the full disk.
+    // All commands and the sidecar use the member with the full disk.
     let server = format!("--server={}", cluster.member(follower).mesh);
     let credentials = format!("--credentials={}", cluster.path("credentials"));
     let admin = async |args: &[&str]| cluster.run(&[args, &[&server, &credentials]].concat()).await;
@@ -113,7 +113,7 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     let _sidecar = Process::start("web", meshstore(), args, Path::new(&cluster.path("")));
     let registered = || async { admin(&["mesh", "get", "workloadentry", "web.web"]).await.ok() };
     eventually("the workload registers", registered).await;
-    // Regression test: `doctor` found nothing.
+    // Regression test: `doctor` did not report the full disk.
     let doctor =
         tokio::process::Command::new(meshstore()).args(["doctor", &server, &credentials]).output().await.unwrap();
     let findings = String::from_utf8_lossy(&doctor.stdout);

@@ -1,4 +1,4 @@
-//! SIGKILL at random times, and during a sync.
+//! Kills members with SIGKILL at random times, and during a sync.
 //!
 //! A cycle kills one member or several at once, and starts them again.
 
@@ -16,7 +16,7 @@ const CYCLES_LONG: u64 = 100;
 /// Maximum uptime before a kill, and maximum downtime after it.
 const UP_MAX: Duration = Duration::from_millis(400);
 const DOWN_MAX: Duration = Duration::from_millis(150);
-/// A member that is killed during a sync is killed at one of its first syncs after startup.
+/// A member that is killed during a sync is killed within this many syncs after its startup.
 const SYNCS_MAX: u32 = 60;
 /// After this many cycles all members run, and writes must succeed.
 const RECOVER_EVERY: u64 = 5;
@@ -37,7 +37,8 @@ async fn kills_lose_nothing() {
         }
         random_pause(&mut run.rng, DOWN_MAX).await;
         for &at in &victims {
-            // Without the other members it would have nothing to sync.
+            // Only a single victim is killed during a sync, because it would have nothing to sync without the other
+            // members.
             if strace && victims.len() == 1 && run.rng.random_range(0..4) == 0 {
                 start_and_kill_during_a_sync(&mut run, at).await;
                 kills += 1;
@@ -54,7 +55,7 @@ async fn kills_lose_nothing() {
     run.finish().await;
 }
 
-/// Usually one member, most often the leader; sometimes two or all.
+/// Chooses the members to kill: usually one, most often the leader; sometimes two or all.
 async fn victims(run: &mut Run) -> Vec<usize> {
     let members = run.members();
     let any = run.rng.random_range(0..members.len());

@@ -17,7 +17,7 @@ use crate::{
 const PERMANENT_MEMBER: usize = 2;
 /// Longest time between a fault and the membership change. The others may have detected the fault by then or not.
 const CHANGE_DELAY_MAX: Duration = Duration::from_millis(400);
-/// Longer than an election takes.
+/// How long a sync hangs. It is longer than an election takes.
 const STALL: Duration = Duration::from_secs(2);
 
 /// A fault of one member during a change. The others are a quorum and must complete the change without it.
@@ -25,15 +25,15 @@ enum Fault {
     Killed,
     Paused,
     Partitioned,
-    /// It receives, but nothing that it sends arrives.
+    /// The member receives messages, but nothing that it sends arrives.
     OutboundDropped,
-    /// It sends, but receives nothing.
+    /// The member sends messages, but receives nothing.
     InboundDropped,
-    /// Its disk loses power and unsynced writes.
+    /// The member's disk loses power, and with it the unsynced writes.
     PowerLoss,
-    /// Its syncs fail, so it stops.
+    /// The member's syncs fail, so it stops.
     SyncsFail(SyncFault),
-    /// Its syncs take very long.
+    /// The member's syncs take very long.
     SyncsHang(SyncFault),
 }
 
@@ -44,7 +44,7 @@ async fn members_change_under_faults_and_nothing_is_lost() {
     let mut run = Run::start_on("members_change_under_faults_and_nothing_is_lost", &dirs).await;
     for round in 0..quick_or_long(2, 4) {
         let new = add(&mut run, &volumes, &format!("n{round}")).await;
-        // Alternately the oldest member and the leader.
+        // The rounds alternate between removing the oldest member and the leader.
         let leader = run.leader().await;
         let oldest = *run.members().iter().find(|at| **at != PERMANENT_MEMBER).unwrap();
         let leaving = if round % 2 == 1 && leader != PERMANENT_MEMBER { leader } else { oldest };
@@ -65,7 +65,7 @@ async fn add(run: &mut Run, volumes: &[Volume], name: &str) -> usize {
         let listed = client.member_list().await.ok()?;
         let known = listed.members.into_iter().find(|member| member.peer_urls == [url.clone()]);
         if known.is_none() {
-            // The next read of the member list shows whether it worked.
+            // The result is ignored, because the next read of the member list shows whether the member was added.
             let _ = client.member_add(vec![url.clone()], true).await;
         }
         known.map(|member| member.id)

@@ -41,7 +41,7 @@ impl Link {
 /// The links between all members. A member is known by its index.
 #[derive(Default)]
 pub(crate) struct Network {
-    /// By sender and receiver.
+    /// The links, by the indexes of sender and receiver.
     links: Mutex<HashMap<(usize, usize), watch::Sender<Link>>>,
     /// The process IDs of the members that run.
     pids: Mutex<HashMap<usize, u32>>,

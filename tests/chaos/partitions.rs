@@ -57,7 +57,7 @@ async fn partitions_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_by_the_kernel_lose_nothing() {
     let Some(namespaces) = Namespaces::build(3) else { return };
-    // The kernel drops packets, but resets no connections.
+    // The last fault, which resets connections, is left out, because the kernel only drops packets.
     let (_resets, faults) = FAULTS.split_last().unwrap();
     run_faults(Run::start_in("partitions_by_the_kernel_lose_nothing", namespaces).await, faults).await;
 }
@@ -86,7 +86,7 @@ async fn a_follower_with_a_bad_network_triggers_no_elections() {
 async fn run_faults(mut run: Run, faults: &[Fault]) {
     for round in 0..quick_or_long(1, 3) {
         for (number, &fault) in faults.iter().enumerate() {
-            // Alternately the leader and another member.
+            // The fault hits the leader and another member in turn.
             let leader = run.leader().await;
             let other = (leader + 1 + usize::from(run.rng.random::<bool>())) % 3;
             let victim = if (round + number) % 2 == 0 { leader } else { other };
@@ -131,7 +131,7 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
     }
 }
 
-/// Like [`inject`], by the kernel.
+/// Like [`inject`], but the kernel causes the fault in network namespaces.
 async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault: Fault, victim: usize) {
     let others = [(victim + 1) % 3, (victim + 2) % 3];
     match fault {

@@ -63,9 +63,9 @@ impl Drop for Relay {
 /// Why one direction of a connection was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CloseReason {
-    /// By one of its peers.
+    /// One of the connection's peers has closed it.
     Closed,
-    /// By the relay, with a reset.
+    /// The relay has reset the connection.
     Reset,
 }
 

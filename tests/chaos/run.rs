@@ -35,8 +35,8 @@ use crate::{
 const REQUEST_ARRIVES: Duration = Duration::from_millis(100);
 /// Clients of each member.
 const CLIENTS: usize = 4;
-/// Elections take a fifth of the default time, since a run has many. The log is short, so that a member that was down
-/// may need a snapshot.
+/// The flags of all members. Elections take a fifth of the default time, since a run has many. The log is short, so
+/// that a member that was down may need a snapshot.
 const FLAGS: [&str; 4] =
     ["--heartbeat-interval=40", "--election-timeout=200", "--snapshot-count=200", "--snapshot-catchup-entries=50"];
 
@@ -48,7 +48,7 @@ pub(crate) struct Run {
     pub(crate) cluster: Cluster,
     pub(crate) net: Arc<Network>,
     relays: Vec<Relay>,
-    /// Used instead of relays, if present.
+    /// The members' network namespaces, if the run uses those instead of relays.
     pub(crate) namespaces: Option<Namespaces>,
     recorder: Arc<Recorder>,
     pub(crate) load: Workload,
@@ -175,18 +175,18 @@ impl Run {
         self.cluster.member_mut(at).process().unwrap().id()
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         self.cluster.kill(at);
         self.net.set_pid(at, None);
     }
 
-    /// SIGSTOP.
+    /// Pauses a member with SIGSTOP.
     pub(crate) fn pause(&mut self, at: usize) {
         self.cluster.member_mut(at).process().unwrap().signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Resumes a member with SIGCONT.
     pub(crate) fn resume(&mut self, at: usize) {
         self.cluster.member_mut(at).process().unwrap().signal(Signal::CONT);
     }

@@ -33,7 +33,7 @@ fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
         &NLM_F_REQUEST.to_ne_bytes(),
         &[0; 8],
         &[AF_INET, IPPROTO_TCP, 0, 0],
-        // In any state.
+        // The mask of TCP states, which matches a socket in any state.
         &[0xff; 4],
         &local.port().to_be_bytes(),
         &remote.port().to_be_bytes(),
@@ -41,7 +41,7 @@ fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
         &[0; 12],
         &remote.ip().octets(),
         &[0; 12],
-        // Any interface and cookie.
+        // The interface and the cookie, which match any socket.
         &[0; 4],
         &[0xff; 8],
     ]

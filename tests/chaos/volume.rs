@@ -30,14 +30,14 @@ const EXT4_OPTIONS: &str = "commit=300";
 const EXT4_BYTES: u64 = 512 << 20;
 
 impl Volume {
-    /// A tmpfs of this size. `None` if it cannot be mounted; this is reported.
+    /// Mounts a tmpfs of this size. If that fails, it reports the skipped test and returns `None`.
     pub(crate) fn tmpfs(bytes: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted = run("mount", &["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs", text(dir.path())]);
         or_skip(Requirement::MOUNT, mounted).map(|_| Self { dir, kind: Kind::Tmpfs })
     }
 
-    /// An ext4 whose power can be cut. `None` without loop devices; this is reported.
+    /// Mounts an ext4 whose power can be cut. Without loop devices, it reports the skipped test and returns `None`.
     pub(crate) fn ext4() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let image = dir.path().join("image");
@@ -59,7 +59,8 @@ impl Volume {
         }
     }
 
-    /// From now on nothing reaches the disk: unsynced writes are lost, and all operations on the file system fail.
+    /// Simulates a power loss. From now on nothing reaches the disk: unsynced writes are lost, and all operations on
+    /// the file system fail.
     pub(crate) fn cut_power(&self) {
         // EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH does not even write the journal. Python makes this system
         // call without unsafe code in the tests.
@@ -78,8 +79,8 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // Unmounting fails if it was never mounted. It is lazy because processes that are exiting may still have files
-        // open.
+        // An error is ignored, because the volume may never have been mounted. The unmount is lazy, because processes
+        // that are exiting may still have files open.
         let _ = run("umount", &["--lazy", text(&self.path())]);
         if let Kind::Ext4 { device } = &self.kind {
             let _ = run("losetup", &["--detach", device]);

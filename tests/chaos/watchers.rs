@@ -167,7 +167,7 @@ async fn record(
                 reached.fetch_max(complete.unwrap_or(0), Ordering::Relaxed);
             }
             _ = progress_timer.tick() => {
-                // A full queue has a progress request already.
+                // An error is ignored, because a full queue has a progress request already.
                 let _ = requests.try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
             }
         }

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 
 use crate::conversion;
 
-/// Few keys, so that clients conflict.
+/// The number of keys. It is small, so that the clients' writes conflict.
 const KEYS: usize = 12;
 /// Longest time between two calls of a client. It limits the number of operations to check.
 const PAUSE_MAX: Duration = Duration::from_millis(12);
-/// After a call that failed.
+/// How long a client waits after a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Longest time that a client waits for a response, for example from a paused member.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -96,9 +96,9 @@ struct ClientTask {
     member: String,
     client: Client,
     rng: Xoshiro256PlusPlus,
-    /// Number of values written. It makes each value unique.
+    /// The number of values written so far, which makes each value unique.
     values: u64,
-    /// The last revision that it has seen.
+    /// The last revision that this client has seen.
     seen: i64,
 }
 
