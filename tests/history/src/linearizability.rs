@@ -49,7 +49,7 @@ fn stuck(steps: &[TimedStep<'_>], orders: &[Vec<usize>]) -> String {
 struct Step<'a> {
     request: &'a Request,
     revision: i64,
-    /// `None` if the operation got no response.
+    /// The operation's result. `None` if it got no response.
     result: Option<&'a OpResult>,
 }
 

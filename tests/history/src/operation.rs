@@ -14,7 +14,7 @@ pub struct KeyValue {
     pub create_revision: i64,
     pub mod_revision: i64,
     pub version: i64,
-    /// 0 means none.
+    /// The key's lease; 0 for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lease: i64,
 }
@@ -34,7 +34,7 @@ pub enum Keys {
 }
 
 impl Keys {
-    /// Whether `key` is one of them.
+    /// Whether `key` is in this set.
     pub fn contain(&self, key: &str) -> bool {
         match self {
             Self::One(one) => one == key,
@@ -59,7 +59,7 @@ pub enum Request {
     },
     Put {
         key: String,
-        /// Unique in the history, so that an event can be attributed to its put.
+        /// The value. It is unique in the history, so that an event can be attributed to its put.
         value: String,
         lease: i64,
         /// Whether the response contains the previous value.
@@ -71,7 +71,7 @@ pub enum Request {
     },
     Txn {
         compares: Vec<Compare>,
-        /// Applied if all comparisons hold. Contains no transactions and no reads at old revisions.
+        /// The requests that run if all comparisons hold. They contain no transactions and no reads at old revisions.
         success: Vec<Request>,
         failure: Vec<Request>,
     },
@@ -168,13 +168,13 @@ pub enum Outcome {
 /// One call of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Its index in the history.
+    /// The operation's index in the history.
     pub id: usize,
     pub client: u32,
     /// The member that received the call.
     pub endpoint: String,
     pub called: Timestamp,
-    /// `None` for a call that was still in flight when the history ended.
+    /// When the call returned. `None` if it was still in flight when the history ended.
     pub returned: Option<Timestamp>,
     pub request: Request,
     pub outcome: Outcome,
@@ -189,7 +189,7 @@ impl Operation {
         }
     }
 
-    /// The revision of its change, if its response reports one.
+    /// The revision of the operation's change, if its response reports one.
     pub fn changed(&self) -> Option<i64> {
         self.response().filter(|response| response.result.is_change()).map(|response| response.revision)
     }

@@ -17,7 +17,7 @@ use super::{
 /// A point in time. `order` is unique and defines the order; `ns` is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Timestamp {
-    /// Its position among all timestamps of the history.
+    /// The position among all timestamps of the history.
     pub order: u64,
     /// Nanoseconds since the start of the history.
     pub ns: u64,
@@ -26,9 +26,9 @@ pub struct Timestamp {
 /// All operations and watches of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// In the order of their calls.
+    /// The operations, in the order of their calls.
     pub operations: Vec<Operation>,
-    /// In the order of their start.
+    /// The watches, in the order of their start.
     pub watches: Vec<Watch>,
 }
 
@@ -140,7 +140,8 @@ impl Recorder {
         Timestamp { order: recorded.logical_clock, ns: (self.clock)() }
     }
 
-    /// A panic of another client does not matter: each change of the record is a single assignment.
+    /// Locks the record, even if another client has panicked. That is safe, because each change of the record is a
+    /// single assignment.
     fn lock(&self) -> MutexGuard<'_, Recorded> {
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
     }

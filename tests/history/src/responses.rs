@@ -21,7 +21,7 @@ pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
         let (revision, _) = effective_revision(same_revision[0].0, same_revision[0].1);
         let (writes, reads): (Vec<_>, Vec<_>) =
             same_revision.iter().copied().partition(|(_, response)| response.result.is_change());
-        // A write was applied to the state before its revision.
+        // The model advances to just before this revision, because a write was applied to that state.
         while state.revision + 1 < revision {
             let Some((_, events)) = changes.next() else { break };
             state.apply(events);

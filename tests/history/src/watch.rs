@@ -107,7 +107,7 @@ impl Notification {
 /// A watch on one stream of one member. A client that resumes elsewhere starts another watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// Its index in the history.
+    /// The watch's index in the history.
     pub id: usize,
     pub client: u32,
     pub endpoint: String,
@@ -126,7 +126,7 @@ impl Watch {
         })
     }
 
-    /// The first revision that it must deliver, once that is known.
+    /// The first revision that the watch must deliver, once that is known.
     pub fn first(&self) -> Option<i64> {
         if self.spec.start > 0 {
             return Some(self.spec.start);
