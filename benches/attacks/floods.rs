@@ -28,7 +28,7 @@ pub(crate) async fn run(floods: &[Flood], time: Duration) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// One process with nginx's defaults, so it buffers a body in a file before it connects to the backend.
+/// Starts nginx as one process with its defaults, so it buffers a body in a file before it connects to the backend.
 async fn start_nginx(target: &mut Target) -> anyhow::Result<()> {
     let Target { http1, http2, stalled, healthy, dir, .. } = &*target;
     let server = |host, backend| {

@@ -22,12 +22,12 @@ use crate::attackers::{self, Flood};
 
 const MEMORY_BYTES: usize = 256 << 20;
 const FILES: usize = 4_096;
-/// A slower response counts as an error.
+/// The timeout of the other client's requests. A slower response counts as an error.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a flood has done.
 pub(crate) struct Damage {
-    /// Of the other client's requests, each on a new connection.
+    /// The latencies of the other client's requests, each on a new connection.
     pub(crate) latencies: Vec<Duration>,
     pub(crate) errors: usize,
     /// The gateway's highest resident memory. `None` if it has died.
@@ -49,7 +49,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Fails if this process may not create a cgroup.
+    /// Prepares a gateway's cgroup and backends. Fails if this process may not create a cgroup.
     pub(crate) fn new() -> Result<Self, String> {
         let cgroup = create_cgroup().map_err(|error| format!("cannot create a cgroup: {error}"))?;
         attackers::raise_file_limit();
@@ -137,7 +137,8 @@ impl Drop for Target {
     }
 }
 
-/// In cgroup v2, a cgroup with processes cannot have children with limits. So the new one is below the root there.
+/// Creates a cgroup for the gateway. In cgroup v2, a cgroup with processes cannot have children with limits, so the new
+/// one is directly below the root there.
 fn create_cgroup() -> io::Result<PathBuf> {
     let (parent, limit) =
         match fs::read_to_string("/proc/self/cgroup")?.lines().find_map(|line| line.split_once(":memory:")) {

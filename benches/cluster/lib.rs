@@ -21,11 +21,11 @@ use crate::client::Client;
 pub(crate) const MEMBERS: usize = 3;
 /// Longest time until all members of a cluster serve.
 const READY_WITHIN: Duration = Duration::from_mins(1);
-/// Timeout for one response meanwhile.
+/// The timeout of one response while the cluster starts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The member whose disk can be slow. It is never the leader.
+/// The index of the member whose disk can be slow. It is never the leader.
 const SLOW: usize = MEMBERS - 1;
 
 /// A running cluster. It starts without data and is killed on drop.
@@ -115,7 +115,7 @@ impl Cluster {
         member.process = Some(Process::start(&format!("{}-{at}", self.name), program, args, self.dir.path()));
     }
 
-    /// SIGKILL. Waits until the process has exited.
+    /// Kills a member with SIGKILL, and waits until it has exited.
     pub(crate) fn kill(&mut self, at: usize) {
         if let Some(mut process) = self.members[at].process.take() {
             process.kill();

@@ -18,7 +18,7 @@ use crate::{
 
 /// The server has finished its work if it sends nothing for this long, and uses less than a tenth of a core.
 const QUIET: Duration = Duration::from_millis(100);
-/// The changes of a burst.
+/// The number of changes in a burst.
 const BURST: u32 = 100;
 
 pub(crate) async fn envoys(args: &Args, is_scoped: bool) -> anyhow::Result<()> {
@@ -80,10 +80,10 @@ impl<'a> Bench<'a> {
     async fn start(args: &'a Args, title: &str, is_scoped: bool) -> anyhow::Result<Self> {
         let mut mesh = Mesh::start_program(args.binary.clone(), &[], &[]).await;
         apply(&mesh.administrator(), mesh::resources(args.services, is_scoped)).await?;
-        // The memory for parsing the file is not measured.
+        // The server is restarted, so that the memory for parsing the file is not measured.
         mesh.restart_server().await;
         let admin = mesh.administrator();
-        // The first commit after a start indexes the mesh.
+        // One change is applied before the measurements, because the first commit after a start indexes the mesh.
         apply(&admin, mesh::route(0, 0)).await?;
         println!(
             "\n| {} services, {title} | CPU | CPU above idle | bytes | p50 / p99 / max | RSS / anonymous |",
@@ -127,7 +127,7 @@ impl<'a> Bench<'a> {
     /// update.
     async fn burst(&mut self, title: &str, duration: Duration, generation: u8) -> anyhow::Result<()> {
         let before = self.settle().await?;
-        // The service that all proxies use is the last.
+        // The order is reversed, so that the service that all proxies use changes last.
         let services = (0..self.args.services).step_by(self.args.services / BURST as usize).rev();
         let admin = &self.admin;
         try_join_all((0..BURST).zip(services).map(async |(number, service)| {
@@ -136,7 +136,7 @@ impl<'a> Bench<'a> {
         }))
         .await?;
         self.subscribers.updated(self.args.sidecars, before.time + duration * (BURST - 1) / BURST).await?;
-        // The server may pause between the pushes of a burst.
+        // The benchmark waits a little longer, because the server may pause between the pushes of a burst.
         sleep(Duration::from_secs(1)).await;
         let after = self.settle().await?;
         self.print(title, [&before, &after], 1, self.subscribers.delays(before.time).collect())

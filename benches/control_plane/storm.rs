@@ -31,7 +31,7 @@ use crate::{
 };
 
 const MEMBERS: usize = 3;
-/// A third of a registration's TTL, as in the agent.
+/// The interval of a registration's keep-alives: a third of its TTL, as in the agent.
 const KEEP_ALIVE: Duration = Duration::from_millis(3333);
 /// Rebalancing is complete if no proxy has moved for this long.
 const STABLE: Duration = Duration::from_secs(10);

@@ -116,9 +116,9 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
     Ok(cells)
 }
 
-/// Times are from sending the change until a subscriber has it.
+/// Measures changes while many xDS clients subscribe. Times are from sending the change until a subscriber has it.
 async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: usize) -> anyhow::Result<[String; 2]> {
-    // Each calls `s0`, and other services than its neighbours.
+    // Each subscriber calls the service `s0`, and other services than its neighbours.
     let profiles = (0..args.subscribers).map(|number| {
         let called = (1..CALLED).map(|at| (number * CALLED + at) % services).chain([0]);
         Profile {

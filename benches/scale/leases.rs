@@ -23,7 +23,7 @@ use super::{
 
 /// TTL of the renewed leases, in seconds.
 const RENEWED_TTL: i64 = 30;
-/// How long they are renewed.
+/// How long the leases are renewed.
 const RENEWAL_DURATION: Duration = Duration::from_mins(1);
 const STREAMS: usize = 8;
 /// TTL of the leases that expire together, in seconds. Renewing all of them takes less.
@@ -120,7 +120,7 @@ async fn renew_all(server: &Server, leases: usize) -> anyhow::Result<Vec<(Instan
 
 async fn measure_expiry(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
     let client = server.client().await?;
-    // Long enough that no lease expires before all are renewed.
+    // The TTL is long enough that no lease expires before all are renewed.
     grant(&client, leases, EXPIRING_TTL).await?;
     let puts = (1..=leases).map(|id| {
         let client = client.clone();
@@ -190,7 +190,7 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
                 break;
             }
         }
-        // Dropping the sender would close the stream.
+        // The sender of requests lives until here, because dropping it closes the watch stream.
         drop(requests);
     });
     Ok(reported)

@@ -11,7 +11,7 @@ use super::{
 const VALUE_BYTES: usize = 1 << 10;
 const ROUNDS: usize = 10;
 const MEASURED: Duration = Duration::from_mins(1);
-/// Duration of the small requests before that, for comparison.
+/// How long the small requests run before the compaction, as a baseline.
 const BASELINE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Result<()> {

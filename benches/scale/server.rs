@@ -16,7 +16,7 @@ use super::client::Client;
 
 /// Longest time until a server responds.
 const START_MAX: Duration = Duration::from_mins(5);
-/// More than any benchmark stores.
+/// The store's quota, which is more than any benchmark stores.
 const QUOTA_BYTES: &str = "17179869184";
 
 /// The program to measure.

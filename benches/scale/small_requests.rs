@@ -30,7 +30,7 @@ impl SmallRequests {
     }
 
     pub(crate) async fn stop(self) -> anyhow::Result<Latencies> {
-        // Fails if the client has exited with an error, which the next line returns.
+        // Sending fails if the client has exited with an error. The next line returns that error.
         let _exited = self.stop.send(()).is_err();
         self.running.await?
     }

@@ -70,7 +70,7 @@ impl Kv for Echo {
     }
 
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        // Fails without watchers.
+        // An error is ignored, because sending fails while there are no watchers.
         drop(PUTS.send(()));
         Ok(Response::new(PutResponse { header: HEADER, prev_kv: None }))
     }

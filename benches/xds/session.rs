@@ -28,7 +28,7 @@ pub(super) struct Session {
     endpoints: Versions,
     listeners: Versions,
     routes: Versions,
-    /// `None` unless a route table refers to VHDS.
+    /// The versions of the virtual hosts. `None` unless a route table refers to VHDS.
     virtual_hosts: Option<Versions>,
     stage: Stage,
 }
@@ -59,7 +59,7 @@ struct RoutesSummary {
 }
 
 impl Session {
-    /// `hosts`: those that the client subscribes to by on-demand xDS.
+    /// Creates a session that subscribes to `hosts` by on-demand xDS.
     pub(super) fn new(hosts: &[String]) -> Self {
         Self { routes: hosts.iter().map(|host| (format!("http_proxy/{host}"), None)).collect(), ..Self::default() }
     }

@@ -42,12 +42,12 @@ const CONCURRENCY: usize = 32;
 pub(crate) struct Profile {
     pub(crate) name: String,
     pub(crate) namespace: String,
-    /// Also its label `app`.
+    /// The sidecar's service account, which is also its label `app`.
     pub(crate) service_account: String,
-    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as
-    /// Envoy.
+    /// The hosts that the sidecar subscribes to by on-demand xDS, as our proxy does. Without any, it subscribes to
+    /// everything, as Envoy does.
     pub(crate) hosts: Vec<String>,
-    /// Whether that Envoy is 1.39 instead of 1.40, and so gets no VHDS.
+    /// Whether the simulated Envoy is 1.39 instead of 1.40, and so gets no VHDS.
     pub(crate) lacks_vhds: bool,
 }
 
@@ -85,7 +85,7 @@ impl Profile {
 /// What one subscriber has received.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Progress {
-    /// The member of its stream, once it has its whole configuration from there.
+    /// The member that the subscriber's stream goes to, once the subscriber has its whole configuration from there.
     pub(crate) synced_with: Option<SocketAddr>,
     /// When resources last arrived.
     updated: Option<Instant>,
@@ -100,7 +100,7 @@ pub(crate) struct Subscriber {
     pub(crate) credentials: Credentials,
     pub(crate) progress: Arc<Mutex<Progress>>,
     session: Session,
-    /// Of the standby configuration that it has received.
+    /// The digest of the standby configuration that the subscriber has received.
     standby_digest: Arc<Mutex<u64>>,
 }
 

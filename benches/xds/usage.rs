@@ -8,7 +8,8 @@ use anyhow::Context;
 /// 10 ms.
 pub(crate) struct CpuClock {
     process: u32,
-    /// A thread that has exited keeps its last reading. Tokio's threads idle for 10 s before they exit.
+    /// The last reading of each thread's clock, which is kept after the thread exits. Little is lost, because Tokio's
+    /// threads idle for 10 s before they exit.
     threads: HashMap<OsString, u64>,
 }
 
