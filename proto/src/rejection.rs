@@ -11,13 +11,13 @@ use tonic_types::pb::{self, bad_request::FieldViolation};
 
 use crate::mesh::{ApplyResponse, Diagnostic, Rejection};
 
-/// The size of all diagnostics of a [`Rejection`]. Any single one fits, once its texts are cut.
+/// The maximum size of all diagnostics of a [`Rejection`] together. Any single one fits, once its texts are cut.
 const DIAGNOSTICS_BYTES_MAX: usize = 4000;
-/// The size of all field violations of the `BadRequest`.
+/// The maximum size of all field violations of the `BadRequest` together.
 const VIOLATIONS_BYTES_MAX: usize = 800;
-/// The length of a diagnostic's message or suggestion.
+/// The maximum length of a diagnostic's message or suggestion.
 const LONG_TEXT_BYTES_MAX: usize = 1400;
-/// The length of any other text.
+/// The maximum length of any other text in a diagnostic.
 const TEXT_BYTES_MAX: usize = 256;
 
 impl Rejection {

@@ -6,10 +6,10 @@ use hdrhistogram::Histogram;
 
 use crate::mesh::{AccessLogEntry, Outcome, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
-/// Longer requests count as this long: about 38 hours.
+/// The highest recorded latency, about 38 hours. A longer request counts as this long.
 const LATENCY_MICROS_MAX: u64 = 1 << 37;
-/// Defines the buckets. With one significant digit, the middle of a bucket is within 3.2 % of all its values. It
-/// records nothing, because the counts are sparse: an edge uses few of the 550 buckets.
+/// An empty histogram that only defines the latency buckets. With one significant digit, the middle of a bucket is
+/// within 3.2 % of all its values. The counts are kept elsewhere, because an edge uses few of the 550 buckets.
 static LATENCY_BUCKETS: LazyLock<Histogram<u8>> = LazyLock::new(|| Histogram::new(1).expect("the precision is valid"));
 
 /// The key in [`Traffic::latencies`] of a duration in microseconds.
@@ -58,7 +58,7 @@ impl Outcome {
         self >= Self::NoEndpoint
     }
 
-    /// Its key in [`Traffic::outcomes`], and in the `reply_sources` of an edge.
+    /// The outcome's key in [`Traffic::outcomes`], and in the `reply_sources` of an edge.
     pub fn key(self) -> u64 {
         self as u64
     }
@@ -68,7 +68,7 @@ impl Outcome {
         Self::try_from(i32::try_from(key).ok()?).ok()
     }
 
-    /// Its name in logs, spans and JSON, such as `connect_refused`.
+    /// The outcome's name in logs, spans and JSON, such as `connect_refused`.
     pub fn name(self) -> String {
         self.as_str_name().trim_start_matches("OUTCOME_").to_ascii_lowercase()
     }
@@ -99,7 +99,7 @@ impl Traffic {
         }
     }
 
-    /// Adds the traffic of another edge in the same time.
+    /// Adds the traffic of another edge in the same time window.
     pub fn add(&mut self, more: &Self) {
         let add = |(sum, more): (&mut u64, &u64)| *sum = sum.saturating_add(*more);
         let longest_wait = self.longest_wait_micros.max(more.longest_wait_micros);
@@ -153,7 +153,7 @@ impl ReportedCall {
         path.split('/').map(move |segment| (!is_id(segment)).then_some(segment))
     }
 
-    /// Whether it represents requests whose method, authority and path are unknown.
+    /// Whether this call stands for requests whose method, authority and path are unknown.
     pub fn lacks_details(&self) -> bool {
         self.http && self.method.is_empty()
     }
@@ -181,8 +181,8 @@ impl AccessLogEntry {
         self.stream_latency_micros.unwrap_or(self.duration_micros)
     }
 
-    /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has
-    /// no status: its outcome and its flags say whether it failed.
+    /// Whether the request has no complete response, a status from 400, or a gRPC status other than OK. A TCP
+    /// connection has no status: its outcome and its flags say whether it failed.
     pub fn has_failed(&self) -> bool {
         if self.protocol == "TCP" {
             return self.outcome().is_reply() || !matches!(self.response_flags.as_str(), "" | "-");
@@ -190,7 +190,7 @@ impl AccessLogEntry {
         self.classified().succeeded == 0
     }
 
-    /// With a 4xx status, or with a gRPC status that is a client error.
+    /// Whether the request has a 4xx status, or a gRPC status that is a client error.
     pub fn is_client_error(&self) -> bool {
         self.classified().client_errors > 0
     }
@@ -201,7 +201,7 @@ impl AccessLogEntry {
         traffic
     }
 
-    /// Whether a proxy has denied it.
+    /// Whether a proxy has denied the request.
     pub fn is_denied(&self) -> bool {
         self.outcome() == Outcome::Denied
     }
