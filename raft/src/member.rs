@@ -83,7 +83,7 @@ impl<M: StateMachine> Inner<M> {
     /// has acknowledged it recently; another member is the leader if it has sent something recently. openraft reports
     /// the old leader until the next one is known.
     fn is_active(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
-        // An election begins after one to two timeouts.
+        // The window is longer than the time after which a follower begins an election.
         let window = self.election_timeout * 2;
         if leader != self.member.0 {
             // A member that gets no entries serves stale data, so its clients must fail over as if it were partitioned.
