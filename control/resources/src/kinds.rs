@@ -95,8 +95,9 @@ pub use other_kinds::{NO_WEBASSEMBLY, UnsupportedKind};
 pub(crate) use redaction::redact_document;
 pub use redaction::{jwks_name, redacted_url};
 pub use resource::{
-    CREATED_ANNOTATION, CREATED_BY, CipherError, Claim, Claims, Creation, KUBERNETES_CONTROLLER, Memo, Metadata,
-    Resource, StoredResource, UID_ANNOTATION, UnreadableResource, Withheld, WithheldField,
+    CREATED_ANNOTATION, CREATED_BY, CipherError, Claim, Claims, Creation, GENERATION_ANNOTATION, KUBERNETES_CONTROLLER,
+    Memo, Metadata, Resource, SYNC_ANNOTATIONS, StoredResource, UID_ANNOTATION, UnreadableResource, Withheld,
+    WithheldField,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.

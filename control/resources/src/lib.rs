@@ -29,9 +29,9 @@ pub use host::{
     MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
 };
 pub use kinds::{
-    CREATED_ANNOTATION, CipherError, Claim, Claims, Creation, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Kind,
-    KindFilter, Memo, Metadata, Resource, ResourceCheck, Spec, StoredResource, Typed, UID_ANNOTATION,
-    UnreadableResource, Withheld, WithheldField, is_dns_label,
+    CREATED_ANNOTATION, CipherError, Claim, Claims, Creation, FieldError, GENERATION_ANNOTATION, Id, KEY_PREFIX,
+    KUBERNETES_CONTROLLER, Kind, KindFilter, Memo, Metadata, Resource, ResourceCheck, SYNC_ANNOTATIONS, Spec,
+    StoredResource, Typed, UID_ANNOTATION, UnreadableResource, Withheld, WithheldField, is_dns_label,
 };
 pub use parse::{Documents, Origin, ParsedResource, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};

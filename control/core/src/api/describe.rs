@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use compiler::{CompiledMesh, Conditions, Relations, resource_name};
 use proto::mesh::{self, DescribeResponse, GetRequest, ListStatusesResponse, ResourceName, ResourceStatus};
-use resources::{CREATED_ANNOTATION, Id, Key, Record, UID_ANNOTATION};
+use resources::{Id, Key, Record, SYNC_ANNOTATIONS, UID_ANNOTATION};
 use serde_json::Value;
 use tonic::Status;
 use types::{Revision, secrets::REDACTED};
@@ -104,10 +104,10 @@ fn editable(record: &Record) -> Value {
     let mut document = record.document();
     let metadata = &mut document["metadata"];
     match metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-        // A resource from Kubernetes loses the two annotations that the syncer has added. It gets no `resourceVersion`,
+        // A resource from Kubernetes loses the annotations that the syncer has added. It gets no `resourceVersion`,
         // because the revisions of this store mean nothing to the API server.
         Some(annotations) if annotations.contains_key(UID_ANNOTATION) => {
-            annotations.retain(|name, _| ![UID_ANNOTATION, CREATED_ANNOTATION].contains(&name.as_str()));
+            annotations.retain(|name, _| !SYNC_ANNOTATIONS.contains(&name.as_str()));
         }
         _ => metadata["resourceVersion"] = record.version.modified.to_string().into(),
     }

@@ -2,7 +2,8 @@
 
 use compiler::ingress::CLASS_ANNOTATIONS;
 use resources::{
-    CREATED_ANNOTATION, Diagnostic, Documents, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
+    CREATED_ANNOTATION, Diagnostic, Documents, GENERATION_ANNOTATION, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec,
+    UID_ANNOTATION,
     kinds::{
         endpoints::SERVICE_LABEL,
         ingress::{NAMESPACE_ANNOTATION, is_setting},
@@ -25,8 +26,6 @@ use crate::{
     settings::Settings,
 };
 
-/// The annotation of a synced custom resource that has its `metadata.generation`.
-pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
 /// The memory of one decoded object, about. That is enough for several thousand routes.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";

@@ -22,6 +22,10 @@ pub const UID_ANNOTATION: &str = "meshstore.io/uid";
 pub const CREATED_BY: &str = "meshstore.io/created-by";
 /// The annotation of a synced resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
 pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
+/// The annotation of a synced custom resource that has its `metadata.generation`.
+pub const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
+/// The annotations that the syncer adds to a resource, and that its object in Kubernetes lacks.
+pub const SYNC_ANNOTATIONS: [&str; 3] = [UID_ANNOTATION, CREATED_ANNOTATION, GENERATION_ANNOTATION];
 
 /// One resource of the configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -219,7 +223,7 @@ impl Resource {
 
     /// Copies the annotations that the syncer has added to `stored`, as it would add them to this next version.
     pub fn keep_sync_annotations(&mut self, stored: &Self) {
-        let names = [UID_ANNOTATION, CREATED_ANNOTATION].into_iter().filter(|_| stored.is_from_kubernetes());
+        let names = SYNC_ANNOTATIONS.into_iter().filter(|_| stored.is_from_kubernetes());
         self.annotations
             .extend(names.filter_map(|name| Some((name.to_owned(), stored.annotations.get(name)?.clone()))));
     }

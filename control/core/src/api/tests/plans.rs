@@ -1,7 +1,7 @@
 //! Applying what was planned, and planning what Kubernetes owns.
 
 use proto::mesh::PlanRequest;
-use resources::{Author, KUBERNETES_CONTROLLER, UID_ANNOTATION};
+use resources::{Author, GENERATION_ANNOTATION, KUBERNETES_CONTROLLER, UID_ANNOTATION};
 
 use super::*;
 
@@ -53,6 +53,7 @@ async fn what_kubernetes_owns_can_be_planned_but_not_applied() {
     let fixture = Fixture::new();
     let mut synced = compiler::testing::read(&service(80)).remove(0).resource;
     synced.annotations.insert(UID_ANNOTATION.to_owned(), "u".to_owned());
+    synced.annotations.insert(GENERATION_ANNOTATION.to_owned(), "1".to_owned());
     let author = Author::Controller(KUBERNETES_CONTROLLER.to_owned());
     fixture
         .api
@@ -63,7 +64,7 @@ async fn what_kubernetes_owns_can_be_planned_but_not_applied() {
     // A plan waits for the last all-or-nothing commit to be compiled, but not for a sync.
     fixture.apply(&service(80).replace("web", "later"), false).await;
     let yaml = fixture.describe("service", "web").await.unwrap().yaml;
-    assert!(!yaml.contains(UID_ANNOTATION) && !yaml.contains("resourceVersion"), "{yaml}");
+    assert!(!yaml.contains("meshstore.io/") && !yaml.contains("resourceVersion"), "{yaml}");
 
     let edited = yaml.replace("80", "81");
     let (plan, preview) = fixture.plan(&edited, false).await;

@@ -7,7 +7,7 @@ use compiler::{
     missing_secrets, recording,
 };
 use resources::{
-    Id, Kind, UID_ANNOTATION,
+    GENERATION_ANNOTATION, Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
 };
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ use crate::{
         details::{CustomResourceDetails, ObjectDetails},
         events::Event,
         kinds::Source,
-        object::{GENERATION_ANNOTATION, ObjectKey},
+        object::ObjectKey,
         state::{Entry, StatusView},
     },
 };
