@@ -39,7 +39,7 @@ struct FederationStatus {
 #[serde(rename_all = "camelCase")]
 struct UnusedToken {
     name: String,
-    /// Empty if the other cluster may have any new one.
+    /// The trust domain that the peer must have. Empty if the peer may have any trust domain that is new here.
     trust_domain: String,
     /// When the peering token expires, in RFC 3339.
     expires: String,
