@@ -394,7 +394,7 @@ faults: Array<ResourceDescription>,
  */
 certificates: Array<CertificateDescription>,
 /**
- * By listener and host. A request gets the first route of its host that matches.
+ * The routes, by listener and host. A request gets the first route of its host that matches.
  */
 routes: Array<RouteDescription>,
 /**
@@ -473,7 +473,7 @@ resource: LinkedResource | null,
  */
 label: string,
 /**
- * In the order in which the proxy applies them.
+ * The route's policies, in the order in which the proxy applies them.
  */
 policies: Array<PolicyDescription>, };
 
