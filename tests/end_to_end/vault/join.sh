@@ -59,8 +59,8 @@ python3 -u -m http.server 9999 --bind 127.0.0.1 >fetches.log 2>&1 &
 prints Serving cat fetches.log
 openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /dev/null -subj /CN=a \
   -addext subjectAltName=URI:spiffe://shop.test/ns/default/sa/web -out csr
-$PYTHON tokens.py flood csr 3000 >flood
-curl -s --parallel --config flood >responses &
+$PYTHON tokens.py flood csr 3000 >requests
+curl -s --parallel --config requests >responses &
 flood=$!
 prints issuer grep -m 1 grpc-message responses
 join_with ./token
