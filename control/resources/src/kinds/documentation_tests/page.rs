@@ -116,7 +116,7 @@ impl Page {
             let table = unsupported_table(["In", "Field or value"], self.unsupported, location);
             parts.push(format!("## Unsupported fields\n\n{table}"));
         }
-        let into_sibling = sibling.as_ref().map(|sibling| format!("({}#", sibling.file)).unwrap_or_default();
+        let into_sibling = sibling.as_ref().map_or_default(|sibling| format!("({}#", sibling.file));
         let links = elsewhere.iter().map(|section| link(section.name));
         links.fold(parts.join("\n"), |page, link| page.replace(&link, &link.replace("(#", &into_sibling)))
     }
