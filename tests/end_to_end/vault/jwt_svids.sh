@@ -59,6 +59,8 @@ is_accepted "$before"
 status | grep 'JWT-SVIDs until'
 
 : "The old key goes"
+# The gateway would exit if the old CA were removed before it has renewed its certificate.
+until (($(grep -c 'certificate issued' gateway.log) > 1)); do sleep 0.5; done
 meshstore identity rotate --remove-now --force --follow 0
 prints 1 keys
 is_accepted "$(cat tokens/vault)"
