@@ -174,7 +174,7 @@ impl Layer {
         self.generation = Some(compiled.changes.generation());
         let mut names = Vec::from_iter(names);
         if names.len() > limits.names {
-            // Most calls are for hosts, so addresses are the first to go without an entry.
+            // Beyond the limit, IP addresses are omitted before host names, which most calls use.
             names.sort_by_cached_key(|name| is_address(name));
         }
         self.omitted = names.split_off(names.len().min(limits.names));
