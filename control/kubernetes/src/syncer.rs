@@ -218,7 +218,7 @@ async fn commit(
                 committed.send_modify(|committed| committed.revision = outcome.revision);
             }
         }
-        committed.send_modify(|committed| committed.sources.clone_from(state.lock().listed()));
+        committed.send_modify(|committed| committed.sources = state.lock().committed_sources());
         if state.lock().has_status_changes() {
             changed.notify_one();
         }

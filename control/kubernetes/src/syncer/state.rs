@@ -289,14 +289,19 @@ impl State {
         self.dirty.extend(rejected.filter_map(|entry| Some(entry.object.resource.as_ref()?.id.clone())));
     }
 
-    /// The sources whose objects are all known.
-    pub(super) fn listed(&self) -> &BTreeSet<Source> {
-        &self.listed
+    /// The sources whose objects have all been offered by [`Self::take_dirty`]. A complete list does not count while
+    /// the commits wait for other lists, because the store does not have its objects yet.
+    pub(super) fn committed_sources(&self) -> BTreeSet<Source> {
+        if self.may_commit() { self.listed.clone() } else { BTreeSet::new() }
+    }
+
+    fn may_commit(&self) -> bool {
+        LISTED_FIRST.iter().all(|source| self.listed.contains(source))
     }
 
     /// The resources to commit, in order.
     pub(super) fn take_dirty(&mut self) -> Vec<Id> {
-        if !LISTED_FIRST.iter().all(|source| self.listed.contains(source)) {
+        if !self.may_commit() {
             return Vec::new();
         }
         let namespaces = self.dirty.iter().filter_map(|id| match id.kind {

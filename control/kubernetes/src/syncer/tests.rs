@@ -190,9 +190,12 @@ fn nothing_is_committed_before_the_policies_are_listed() {
     state.apply(update(Source::Kind(Kind::AuthorizationPolicy), &object("a", &json!({}))));
     for source in LISTED_FIRST {
         assert!(dirty(&mut state).is_empty());
+        // The writer of statuses waits for these sources. If it began now, it would take Istio's namespaces for ours.
+        assert_eq!(state.committed_sources(), BTreeSet::new());
         state.apply(Update::Listed(source));
     }
     assert_eq!(dirty(&mut state), ["AuthorizationPolicy shop/a", "Service shop/a"]);
+    assert_eq!(state.committed_sources(), BTreeSet::from(LISTED_FIRST));
 }
 
 #[test]
