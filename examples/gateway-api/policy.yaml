@@ -1,3 +1,4 @@
+# On a TCP, TLS or UDP listener, this rule denies all connections. List the port of such a listener in `notPorts`.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

@@ -121,6 +121,12 @@ impl Server {
         self.tls().is_none() && self.protocol().is_tcp()
     }
 
+    /// Whether the proxy reads the requests of its clients. Otherwise it forwards their connections as opaque bytes.
+    pub fn carries_http(&self) -> bool {
+        let is_passthrough = self.tls().is_some_and(ServerTlsSettings::is_passthrough);
+        !(self.protocol().is_tcp() || self.protocol() == GatewayProtocol::Tls || is_passthrough)
+    }
+
     /// Why it cannot share a proxy with `earlier`: the field, and what that server does. HTTP servers can share a port,
     /// since the `Host` header separates them. So can TLS servers, by SNI.
     pub fn conflict(&self, earlier: &Self) -> Option<(&'static str, String)> {

@@ -6,7 +6,8 @@ use resources::{
     Id, Kind, ROOT_NAMESPACE, StoredResource, did_you_mean,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, Rule, is_dry_run},
-        gateway_api::KubernetesGateway,
+        gateway::Gateway,
+        gateway_api::{GATEWAY_LABEL, KubernetesGateway, ListenerProtocol, gateway_label},
         policy_scope::Scope,
     },
 };
@@ -16,7 +17,8 @@ use crate::{
     attach::authorization::{Port, access_rule},
     mesh::{
         EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
-        gateway_api::BUILT_IN_CLASSES,
+        gateway_api::{BUILT_IN_CLASSES, Resolver},
+        istio_gateways::serving_namespaces,
         mutual_tls::{is_default, namespace_wide},
         policies::{applies_to, service_selector},
     },
@@ -73,25 +75,54 @@ fn covers(
         && labels.iter().all(|(name, value)| others.get(name) == Some(value))
 }
 
-/// Finds `DENY` rules that deny every connection to a TCP port, since they have only HTTP conditions.
+/// Finds `DENY` rules that deny every connection to a port without HTTP, since they have only HTTP conditions.
 pub(super) fn check_deny_rules(
     stored: &StoredResource,
     policy: &AuthorizationPolicy,
     mesh: &Mesh,
     references: &mut References,
 ) {
-    let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
-    for (index, rule) in rules {
-        let hosts = mesh.registry.all().filter(|host| applies_to_service(stored, policy, host, &mesh.snapshot));
-        let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
-        let closed = ports.find(|(_, port)| !port.protocol.is_http() && denies_all(rule, stored.id(), port.number));
-        if let Some((host, port)) = closed {
-            let message =
-                format!("this denies every connection to port {} of {}: it is not HTTP", port.number, host.name);
+    if policy.action != Action::Deny {
+        return;
+    }
+    let ports = ports_without_http(stored, policy, mesh);
+    for (index, rule) in policy.rules.iter().enumerate() {
+        if let Some((number, owner)) = ports.iter().find(|(number, _)| denies_all(rule, stored.id(), *number)) {
+            let message = format!("this denies every connection to port {number} of {owner}: it is not HTTP");
             let suggestion = "name the HTTP ports in operation.ports";
             references.warn(stored.id(), format_args!("spec.rules[{index}]"), message, suggestion);
         }
     }
+}
+
+/// The ports without HTTP to which a policy certainly applies. Each has the name of its Service or its Gateway.
+fn ports_without_http(stored: &StoredResource, policy: &AuthorizationPolicy, mesh: &Mesh) -> Vec<(u16, String)> {
+    let snapshot = &mesh.snapshot;
+    let applies = |namespace: &str, labels: &_| applies_to(policy.scope(), stored, snapshot, namespace, labels);
+    let mut found = Vec::new();
+    for host in mesh.registry.all().filter(|host| applies_to_service(stored, policy, host, snapshot)) {
+        let ports = host.ports.iter().filter(|port| !port.protocol.is_http());
+        found.extend(ports.map(|port| (port.number, host.name.to_string())));
+    }
+    for (gateway, _) in snapshot.all::<KubernetesGateway>() {
+        let id = gateway.id();
+        if applies(&id.namespace, &BTreeMap::from([(GATEWAY_LABEL.to_owned(), gateway_label(&id.name))])) {
+            let listeners = Resolver::of(mesh).listeners(gateway).into_iter();
+            let listeners =
+                listeners.filter(|one| !matches!(one.protocol, ListenerProtocol::Http | ListenerProtocol::Https));
+            found.extend(listeners.map(|listener| (listener.port, id.to_string())));
+        }
+    }
+    for (gateway, spec) in snapshot.all::<Gateway>() {
+        for port in
+            spec.servers.iter().filter(|server| !server.carries_http()).filter_map(|server| server.port.as_ref())
+        {
+            if serving_namespaces(mesh, gateway, spec).iter().any(|namespace| applies(namespace, &spec.selector)) {
+                found.extend(u16::try_from(port.number).map(|number| (number, gateway.id().to_string())));
+            }
+        }
+    }
+    found
 }
 
 /// Reports a policy that names the port of a Service, where it should name the port of the workload.

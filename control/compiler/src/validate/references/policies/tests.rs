@@ -7,7 +7,7 @@ use resources::Diagnostic;
 
 use crate::{
     mesh::policies::authorization_policies,
-    testing::{errors, mesh, warnings},
+    testing::{errors, istio, mesh, warnings},
 };
 
 fn policy(spec: &str) -> String {
@@ -85,6 +85,40 @@ fn rules_that_decide_something_else_get_a_warning() {
         let found: Vec<_> = found.into_iter().map(|one| format!("{}: {}", one.field, one.message)).collect();
         assert!(found.len() == usize::from(!expected.is_empty()), "{spec}: {found:?}");
         assert!(found.iter().all(|text| text.starts_with(expected)), "{spec}: {found:?}");
+    }
+}
+
+#[test]
+fn a_deny_rule_that_closes_a_port_of_a_gateway_gets_a_warning() {
+    let listeners = |other: &str| {
+        format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge}}, spec: {{gatewayClassName: meshstore,
+              listeners: [{{name: web, port: 80, protocol: HTTP}}, {{name: other, port: 22, {other}}}]}}}}"
+        )
+    };
+    let servers = |other: &str| {
+        let server = format!("{{hosts: [a.example], {}}}", other.replace("PORT", "number: 22, name: a"));
+        let proxy = "address: 10.0.0.1, serviceAccount: a, labels: {app: edge, security.istio.io/tlsMode: disabled}";
+        let gateway = istio("Gateway", "edge", &format!("selector: {{app: edge}}, servers: [{server}]"));
+        format!("{gateway}\n---\n{}", istio("WorkloadEntry", "proxy", proxy))
+    };
+    let target = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: edge}]";
+    let selector = "selector: {matchLabels: {app: edge}}";
+    for (gateway, scope, ports, is_closed) in [
+        (listeners("protocol: TCP"), target, "", true),
+        (listeners("protocol: TLS, tls: {mode: Passthrough}"), target, "", true),
+        (listeners("protocol: HTTP"), target, "", false),
+        (listeners("protocol: TCP"), target, ", ports: ['80']", false),
+        (listeners("protocol: TCP"), selector, "", false),
+        (servers("port: {PORT, protocol: TCP}"), selector, "", true),
+        (servers("port: {PORT, protocol: HTTPS}, tls: {mode: PASSTHROUGH}"), selector, "", true),
+        (servers("port: {PORT, protocol: HTTP}"), selector, "", false),
+        (servers("port: {PORT, protocol: TCP}"), "selector: {matchLabels: {app: web}}", "", false),
+    ] {
+        let spec = format!("{{{scope}, action: DENY, rules: [{{to: [{{operation: {{paths: [/admin]{ports}}}}}]}}]}}");
+        let found = warnings(&mesh(&gateway), &policy(&spec));
+        let has_warning = found.iter().any(|one| one.message.starts_with("this denies every connection to port 22 of"));
+        assert_eq!(has_warning, is_closed, "{gateway} {spec}: {found:?}");
     }
 }
 
