@@ -186,8 +186,8 @@ impl ConfigKind for Secret {
             // An application's Secret may have a private key alone. Kubernetes requires both a certificate and a key
             // only for the type `kubernetes.io/tls`.
             let report = if self.r#type == SecretType::Tls { ResourceCheck::error } else { ResourceCheck::warn };
-            let message = "a certificate and its private key belong together, so no proxy gets this";
-            report(check, self.field(name), message, "add the other one");
+            let message = "the Secret has only one of a certificate and its private key, so no proxy gets this field";
+            report(check, self.field(name), message, "add the missing certificate or key");
         } else if let Some((name, _)) = not_pem {
             // The Gateway API requires that such a Secret is stored, and reported in the status of its listeners.
             check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
