@@ -6,7 +6,8 @@
 //!       dashboard.
 //!
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
-//! - The cost of each step is proportional to the change, not to the mesh.
+//! - Each step records what it reads, and runs again only if that has changed. So most changes cost little in a large
+//!   mesh. A step that reads much, such as a list of all hosts, still costs more there.
 //!
 //! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the
 //! routes of each API into the crate `model`, `attach` adds policies and filters to that model, and `confine` limits it
