@@ -73,7 +73,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
     after_help = "Examples: an application that serves on port 9080; one that only calls others; an xDS-enabled gRPC server
-  meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080
+  meshstore run --service reviews --version v1 --port 9080 -- python3 -m http.server 9080 --directory public
   meshstore run --service shop -- curl http://reviews:9080/
   meshstore run --proxyless --service greeter --port 50051 -- python3 server.py
 
