@@ -10,12 +10,16 @@ async fn the_commands_for_identities_work_as_documented() {
     let guide = crate::book::page("tasks/certificates.md");
     let commands: Vec<_> = guide.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
     assert!(commands.len() > 5, "{commands:?}");
-    for command in commands {
+    let run = async |command: &str| {
         let mut shell = Command::new("sh");
         shell.args(["-e", "-c", command]).current_dir(mesh.path(""));
         shell.env("PATH", harness::search_path()).env("MESHSTORE_MESH_ENDPOINT", mesh.address().to_string());
         let output = harness::output(&mut shell).await;
         assert!(output.status.success(), "{command}\n{output:?}");
+    };
+    let (clean_up, steps) = commands.split_last().unwrap();
+    for command in steps {
+        run(command).await;
     }
 
     // The guide has revoked this certificate.
@@ -32,4 +36,5 @@ async fn the_commands_for_identities_work_as_documented() {
         !output.status.success() && rejection.contains("credentials of another mesh, cluster.local"),
         "{rejection}"
     );
+    run(clean_up).await;
 }
