@@ -45,7 +45,7 @@ use crate::{
     encode::names,
     mesh::{
         gateway_api::Listener as DeclaredListener,
-        istio_gateways::serves,
+        istio_gateways::{port_numbers, serves, target_port},
         namespace_trust::{is_confined_in, is_tenant_of_other},
         ownership::GatewayOwner,
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
@@ -187,7 +187,7 @@ impl<'a> Gateways<'a> {
         for (stored, _) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
             let permitted = confine::servers(self.compiled, stored, self.proxy).into_iter();
             for server in permitted.filter(|server| self.may_serve(stored.id(), server)) {
-                let Some((number, port)) = self.port_numbers(server) else { continue };
+                let Some((number, port)) = port_numbers(self.compiled, self.proxy, server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number, ingress: None };
                 let (_, servers, _) = ports.entry((new.bind, port)).or_insert((new, PortServers::new(), Vec::new()));
                 // Validation cannot know that a proxy has the labels of two unrelated selectors. The older server wins.
@@ -212,7 +212,7 @@ impl<'a> Gateways<'a> {
             let new = GatewayPort {
                 gateways: self,
                 bind: "",
-                port: self.target_port(number),
+                port: target_port(self.compiled, self.proxy, number),
                 number,
                 ingress: Some(ingress),
             };
@@ -222,21 +222,6 @@ impl<'a> Gateways<'a> {
             }
         }
         ports.into_values().collect()
-    }
-
-    /// The port that a server names, and the one at which the proxy listens for it.
-    fn port_numbers(self, server: &Server) -> Option<(u16, u16)> {
-        let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
-        let port = server.port.as_ref()?;
-        let number = valid(port.number)?;
-        Some((number, valid(port.target_port).unwrap_or_else(|| self.target_port(number))))
-    }
-
-    /// Where the proxy listens for a port. As in Istio, a Service in front of the proxy may map it to another one.
-    fn target_port(self, number: u16) -> u16 {
-        let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
-        let mut ports = services.iter().flat_map(|host| &host.ports).filter(|port| port.number == number);
-        ports.find_map(|port| port.at_proxy(self.proxy)).unwrap_or(number)
     }
 }
 

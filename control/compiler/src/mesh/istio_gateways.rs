@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use resources::{
     StoredResource,
     kinds::{
-        gateway::Gateway,
+        gateway::{Gateway, Server},
         gateway_api::GATEWAY_LABEL,
         ingress::CLASS_LABEL,
         workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
@@ -38,10 +38,30 @@ pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource
         && !(is_managed && is_from_untrusted_namespace(snapshot, stored, &proxy.namespace))
 }
 
+/// The registered proxies that serve a Gateway.
+pub(crate) fn serving_proxies(mesh: &Mesh, stored: &StoredResource, gateway: &Gateway) -> Vec<Proxy> {
+    let selected = selected_proxies(mesh, gateway).into_iter();
+    selected.filter(|proxy| serves(&mesh.snapshot, proxy, stored, gateway)).collect()
+}
+
 /// The namespaces of the registered proxies that serve a Gateway. These proxies take its Secrets from there.
 pub(crate) fn serving_namespaces(mesh: &Mesh, stored: &StoredResource, gateway: &Gateway) -> BTreeSet<String> {
-    let selected = selected_proxies(mesh, gateway).into_iter();
-    selected.filter(|proxy| serves(&mesh.snapshot, proxy, stored, gateway)).map(|proxy| proxy.namespace).collect()
+    serving_proxies(mesh, stored, gateway).into_iter().map(|proxy| proxy.namespace).collect()
+}
+
+/// The port that a server names, and the one at which the proxy listens for it.
+pub(crate) fn port_numbers(mesh: &Mesh, proxy: &Proxy, server: &Server) -> Option<(u16, u16)> {
+    let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
+    let port = server.port.as_ref()?;
+    let number = valid(port.number)?;
+    Some((number, valid(port.target_port).unwrap_or_else(|| target_port(mesh, proxy, number))))
+}
+
+/// Where the proxy listens for a port. As in Istio, a Service in front of the proxy may map it to another one.
+pub(crate) fn target_port(mesh: &Mesh, proxy: &Proxy, number: u16) -> u16 {
+    let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
+    let mut ports = services.iter().flat_map(|host| &host.ports).filter(|port| port.number == number);
+    ports.find_map(|port| port.at_proxy(proxy)).unwrap_or(number)
 }
 
 /// Whether a Gateway selects proxies, of which each is a pod that the Gateway's namespace does not trust.

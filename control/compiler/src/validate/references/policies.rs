@@ -18,7 +18,7 @@ use crate::{
     mesh::{
         EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
         gateway_api::{BUILT_IN_CLASSES, Resolver},
-        istio_gateways::serving_namespaces,
+        istio_gateways::{port_numbers, serving_proxies},
         mutual_tls::{is_default, namespace_wide},
         policies::{applies_to, service_selector},
     },
@@ -96,13 +96,16 @@ pub(super) fn check_deny_rules(
 }
 
 /// The ports without HTTP to which a policy certainly applies. Each has the name of its Service or its Gateway.
+/// The numbers are target ports, because those are what a policy matches.
 fn ports_without_http(stored: &StoredResource, policy: &AuthorizationPolicy, mesh: &Mesh) -> Vec<(u16, String)> {
     let snapshot = &mesh.snapshot;
     let applies = |namespace: &str, labels: &_| applies_to(policy.scope(), stored, snapshot, namespace, labels);
     let mut found = Vec::new();
     for host in mesh.registry.all().filter(|host| applies_to_service(stored, policy, host, snapshot)) {
-        let ports = host.ports.iter().filter(|port| !port.protocol.is_http());
-        found.extend(ports.map(|port| (port.number, host.name.to_string())));
+        for port in host.ports.iter().filter(|port| !port.protocol.is_http()) {
+            let number = if let ResolvedTargetPort::Number(target) = port.target { target } else { port.number };
+            found.push((number, host.name.clone()));
+        }
     }
     for (gateway, _) in snapshot.all::<KubernetesGateway>() {
         let id = gateway.id();
@@ -114,12 +117,11 @@ fn ports_without_http(stored: &StoredResource, policy: &AuthorizationPolicy, mes
         }
     }
     for (gateway, spec) in snapshot.all::<Gateway>() {
-        for port in
-            spec.servers.iter().filter(|server| !server.carries_http()).filter_map(|server| server.port.as_ref())
-        {
-            if serving_namespaces(mesh, gateway, spec).iter().any(|namespace| applies(namespace, &spec.selector)) {
-                found.extend(u16::try_from(port.number).map(|number| (number, gateway.id().to_string())));
-            }
+        for server in spec.servers.iter().filter(|server| !server.carries_http()) {
+            let proxies = serving_proxies(mesh, gateway, spec).into_iter();
+            let proxies = proxies.filter(|proxy| applies(&proxy.namespace, &proxy.labels));
+            let ports = proxies.filter_map(|proxy| port_numbers(mesh, &proxy, server));
+            found.extend(ports.map(|(_, bound)| (bound, gateway.id().to_string())));
         }
     }
     found

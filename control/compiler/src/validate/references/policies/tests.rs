@@ -98,7 +98,7 @@ fn a_deny_rule_that_closes_a_port_of_a_gateway_gets_a_warning() {
     };
     let servers = |other: &str| {
         let server = format!("{{hosts: [a.example], {}}}", other.replace("PORT", "number: 22, name: a"));
-        let proxy = "address: 10.0.0.1, serviceAccount: a, labels: {app: edge, security.istio.io/tlsMode: disabled}";
+        let proxy = "address: 10.0.0.1, serviceAccount: a, labels: {app: edge, tier: front, security.istio.io/tlsMode: disabled}";
         let gateway = istio("Gateway", "edge", &format!("selector: {{app: edge}}, servers: [{server}]"));
         format!("{gateway}\n---\n{}", istio("WorkloadEntry", "proxy", proxy))
     };
@@ -112,6 +112,8 @@ fn a_deny_rule_that_closes_a_port_of_a_gateway_gets_a_warning() {
         (listeners("protocol: TCP"), selector, "", false),
         (servers("port: {PORT, protocol: TCP}"), selector, "", true),
         (servers("port: {PORT, protocol: HTTPS}, tls: {mode: PASSTHROUGH}"), selector, "", true),
+        (servers("port: {PORT, protocol: TCP}"), "selector: {matchLabels: {tier: front}}", "", true),
+        (servers("port: {number: 2, name: a, targetPort: 22, protocol: TCP}"), selector, "", true),
         (servers("port: {PORT, protocol: HTTP}"), selector, "", false),
         (servers("port: {PORT, protocol: TCP}"), "selector: {matchLabels: {app: web}}", "", false),
     ] {
