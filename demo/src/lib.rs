@@ -69,7 +69,7 @@ pub struct Args {
     open: Option<fn(&str)>,
 }
 
-/// Processes that the demo starts.
+/// The hidden subcommands by which the demo starts its own child processes.
 #[derive(Debug, clap::Subcommand)]
 enum DemoCommand {
     /// Runs one of the Bookinfo apps

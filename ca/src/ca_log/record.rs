@@ -264,11 +264,12 @@ pub(super) mod key {
         join(REVOKED, &[serial])
     }
 
+    /// The row for the public key of a certificate that has descendants, such as renewals.
     pub(in crate::ca_log) fn parent_key(hash: &[u8; 32], serial: &Serial) -> Vec<u8> {
         join(PARENT_KEY, &[hash, serial])
     }
 
-    /// The key of a parent key's row in the index by expiry time. `row` is the result of [`parent_key`].
+    /// The entry for a `row` of [`parent_key`] in the index by expiry time.
     pub(in crate::ca_log) fn parent_key_expiry(expires: Time, row: &[u8]) -> Vec<u8> {
         join(PARENT_KEY_EXPIRY, &[&expires.get().to_be_bytes(), row])
     }

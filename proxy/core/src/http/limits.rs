@@ -67,7 +67,7 @@ impl ReservedTokens {
         receipts.map(|receipt| receipt.charge).collect()
     }
 
-    /// Reserves the tokens that were released.
+    /// Takes the rate limits' tokens again that [`Self::release`] gave back while a script waited for the body.
     ///
     /// # Errors
     /// As [`charge`].

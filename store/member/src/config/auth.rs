@@ -75,7 +75,7 @@ pub enum SignMethod {
 }
 
 impl SignMethod {
-    /// All methods.
+    /// All methods by which a JWT can be signed.
     pub const ALL: [Self; 13] = [
         Self::HS256,
         Self::HS384,
