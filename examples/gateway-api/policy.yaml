@@ -1,4 +1,3 @@
-# On a TCP, TLS or UDP listener, this rule denies all connections. Put such a listener on another Gateway.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:
