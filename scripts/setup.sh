@@ -122,6 +122,7 @@ missing_packages() {
   has go || echo golang-go
   has git || echo git
   has chromium || echo chromium
+  has ssh || echo openssh-client
   has javac || echo default-jdk-headless
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo postgresql
   # This package has the server, too, under another name, and no system service.
