@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Release 0.4.0.
-readonly commit=26b0186368553de516c95054557f012979074835
+# Release 0.5.0.
+readonly commit=6b4515808138cd7532379dff109dc8d70bcae3d0
 readonly directory=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/releases/$commit
 
 if [ ! -x "$directory/meshstore" ]; then

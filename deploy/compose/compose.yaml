@@ -2,7 +2,7 @@
 name: meshstore
 
 x-meshstore: &meshstore
-  image: ${MESHSTORE_IMAGE:-meshstore:0.5.0}
+  image: ${MESHSTORE_IMAGE:-meshstore:0.6.0}
   # A new volume belongs to root.
   user: "0"
   cap_drop: [ALL]

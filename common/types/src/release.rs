@@ -16,7 +16,7 @@ impl Release {
     pub const FIRST: Self = Self::new(0, 4);
     /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this
     /// one.
-    pub const CURRENT: Self = Self::new(0, 5);
+    pub const CURRENT: Self = Self::new(0, 6);
 
     /// The release `major.minor`.
     pub const fn new(major: u16, minor: u16) -> Self {
