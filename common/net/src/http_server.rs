@@ -35,7 +35,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 pub(crate) use self::request_body::Budget;
@@ -227,13 +227,13 @@ impl Worker {
             let authenticated = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = authenticated.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
             let closed = budget.as_ref().map_or_default(|budget| budget.closed.clone());
-            let service = router.service(&connection, is_federated, budget);
+            let service = router.service(&connection, is_federated, budget.clone());
             let revocation = authenticated.map(|(own, id)| {
                 own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default(), peer.root)
             });
             let control_frames_max = credentials.is_some().then_some(CONTROL_FRAMES_MAX);
             let lifetime =
-                ConnectionExpiry { age_max, control_frames_max, revocation, closed, stop: self.stop.clone() };
+                ConnectionExpiry { age_max, control_frames_max, budget, revocation, closed, stop: self.stop.clone() };
             connections.spawn(serve_connection::<R>(connection, service, protocols.clone(), lifetime));
         }
         // From now on, the kernel refuses new connections.
@@ -275,6 +275,8 @@ struct ConnectionExpiry {
     age_max: Option<Duration>,
     /// The connection is closed if its client sends more HTTP/2 control frames a second than this.
     control_frames_max: Option<u32>,
+    /// Reads ahead in the streams of the connection, which `h2` would close if it had to buffer their messages.
+    budget: Option<Arc<ConnectionBudget>>,
     /// Signals that the client's certificate is revoked.
     revocation: Option<RevocationWatch>,
     /// Cancelled when the client holds memory that other callers need.
@@ -288,7 +290,7 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    ConnectionExpiry { age_max, control_frames_max, revocation, closed, stop }: ConnectionExpiry,
+    ConnectionExpiry { age_max, control_frames_max, budget, revocation, closed, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");
@@ -304,10 +306,7 @@ async fn serve_connection<R: Router>(
             None => std::future::pending().await,
         }
     };
-    let io = match control_frames_max {
-        Some(frames_max) => Either::Left(FloodProtection::new(connection, frames_max)),
-        None => Either::Right(connection),
-    };
+    let io = FloodProtection::new(connection, control_frames_max, budget);
     // No budget counts this buffer, so a client that does not read must not make it grow.
     let cork = Cork::with_limit(PrefaceTimeout::new(io, HEADER_TIMEOUT), BULK_BYTES);
     let served = protocols.serve_connection_with_upgrades(TokioIo::new(cork.clone()), service);

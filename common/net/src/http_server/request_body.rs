@@ -9,10 +9,12 @@
 //!   between messages may last for any time.
 //! - Raft peers are trusted, and their listener has no budget.
 
+mod read_ahead;
+
 use std::{
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
@@ -22,10 +24,13 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::Either;
+use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, codegen::StdError};
 
+use self::read_ahead::{ReadAhead, ReadAheadBody};
 use crate::grpc_messages::{DecodeLimit, MessageScanner};
 
 types::limits! {
@@ -62,6 +67,8 @@ pub struct ConnectionBudget {
     request_bytes_max: usize,
     /// Cancelled when the connection has to close at once.
     pub(crate) closed: CancellationToken,
+    /// The request bodies that are streams of gRPC messages.
+    streams: Mutex<Vec<Weak<dyn ReadAhead>>>,
 }
 
 impl Budget {
@@ -86,6 +93,7 @@ impl Budget {
             held: AtomicUsize::new(0),
             request_bytes_max,
             closed: CancellationToken::new(),
+            streams: Mutex::default(),
         })
     }
 }
@@ -94,6 +102,20 @@ impl ConnectionBudget {
     /// Closes the connection.
     pub(crate) fn close(&self) {
         self.closed.cancel();
+    }
+
+    /// Moves the messages that no handler has read yet out of `h2`.
+    pub(super) fn read_ahead(&self) {
+        let mut streams = self.streams.lock();
+        streams.retain(|stream| stream.upgrade().inspect(|stream| stream.read_ahead()).is_some());
+    }
+
+    fn add_stream(&self, stream: Weak<dyn ReadAhead>) {
+        let mut streams = self.streams.lock();
+        if streams.len() == streams.capacity() {
+            streams.retain(|stream| stream.strong_count() > 0);
+        }
+        streams.push(stream);
     }
 
     /// Takes `bytes`; `false` if that is more than this connection may hold.
@@ -127,7 +149,7 @@ pub enum BodyKind {
 /// The body of a request, with its costs bounded.
 #[derive(Debug)]
 pub struct RequestBody<B> {
-    body: B,
+    body: Either<B, ReadAheadBody<B>>,
     bounds: Option<BodyLimiter>,
 }
 
@@ -151,7 +173,7 @@ struct BodyLimiter {
     is_unfinished: bool,
 }
 
-impl<B: Body<Data = Bytes>> RequestBody<B> {
+impl<B: Body<Data = Bytes, Error: Into<StdError>> + Send + Unpin + 'static> RequestBody<B> {
     /// `connection`: `None` for trusted clients. `kind_of`: the kind of the bodies of a path. `decoding`: for gRPC.
     pub fn wrap(
         request: Request<B>,
@@ -174,7 +196,15 @@ impl<B: Body<Data = Bytes>> RequestBody<B> {
                 is_unfinished: true,
             }
         });
-        request.map(|body| Self { body, bounds })
+        request.map(|body| {
+            let body = match &bounds {
+                Some(BodyLimiter { kind: BodyKind::GrpcStream, connection, .. }) => {
+                    Either::Right(ReadAheadBody::new(body, connection))
+                }
+                _ => Either::Left(body),
+            };
+            Self { body, bounds }
+        })
     }
 }
 
@@ -256,7 +286,7 @@ where
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let Self { body, bounds } = &mut *self;
         let rejection = loop {
-            let polled = Pin::new(&mut *body).poll_frame(cx).map_err(Into::into);
+            let polled = Pin::new(&mut *body).poll_frame(cx);
             let Some(bounded) = bounds else { return polled };
             let frame = match polled {
                 Poll::Pending => break ready!(bounded.poll_deadline(cx)),
