@@ -110,7 +110,7 @@ impl CreateArgs {
 /// Writes all that a proxy needs for its first start. Returns the token's path.
 fn write_files(directory: &Path, token: &str, roots: &[u8]) -> io::Result<PathBuf> {
     let file = directory.join("token");
-    fs::create_dir_all(directory)?;
+    durable::create_dir(directory, 0o777)?;
     tls::write_public(&directory.join("ca.crt"), roots)?;
     tls::write_private(&file, token.as_bytes())?;
     Ok(file)

@@ -33,12 +33,13 @@ pub(crate) fn install(image: &str) -> io::Result<PathBuf> {
     let mapped: BTreeSet<_> = maps.split_whitespace().filter(|word| word.starts_with('/')).collect();
     for source in mapped.into_iter().chain(DATA_FILES).filter(|path| Path::new(path).is_file()) {
         let target = incomplete.join(source.trim_start_matches('/'));
-        target.parent().map(fs::create_dir_all).transpose()?;
+        durable::create_dir(durable::parent(&target), 0o777)?;
         fs::copy(source, &target)?;
         // After a power loss, a release that exists must be complete.
-        File::open(target)?.sync_all()?;
+        File::open(&target)?.sync_all()?;
+        durable::sync_dir(durable::parent(&target))?;
     }
-    fs::rename(incomplete, &release)?;
+    durable::rename(&incomplete, &release)?;
     Ok(release)
 }
 

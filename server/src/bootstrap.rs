@@ -11,7 +11,6 @@
 
 use std::{
     fs,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -27,6 +26,9 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 
 /// Lifetime of the join tokens: enough to copy them to other machines.
 const TOKEN_TTL: Duration = Duration::from_hours(24);
+
+/// An empty directory in the data directory, which exists while a server's first start creates its mesh.
+pub(crate) const FIRST_START: &str = "first-start";
 
 /// Maximum number of keys under `/mesh/` that an error names.
 const MESH_KEYS_SHOWN: u32 = 10;
@@ -84,7 +86,13 @@ pub async fn run(settings: &Settings) -> anyhow::Result<BootstrapOutput> {
     let member = Member::start(settings.member.clone()).await?;
     let outcome = create_mesh(&member, settings).await;
     member.shutdown().await?;
-    outcome
+    let output = outcome?;
+    let data_dir = &settings.member.data_dir;
+    if data_dir.join(FIRST_START).exists() {
+        let removed = fs::remove_dir(data_dir.join(FIRST_START)).and_then(|()| durable::sync_dir(data_dir));
+        removed.with_context(|| format!("cannot remove {FIRST_START} in {}", data_dir.display()))?;
+    }
+    Ok(output)
 }
 
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<BootstrapOutput> {
@@ -227,7 +235,7 @@ async fn write_tokens(issuer: &Issuer, settings: &Settings) -> anyhow::Result<Ve
 }
 
 fn make_dir(path: &Path, mode: u32) -> anyhow::Result<()> {
-    let created = fs::DirBuilder::new().recursive(true).mode(mode).create(path);
+    let created = durable::create_dir(path, mode);
     created.with_context(|| format!("cannot make {}", path.display()))
 }
 

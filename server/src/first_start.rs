@@ -2,28 +2,33 @@
 //!
 //! - Every other server stays as it is: one with data, one that clients reach at another address, or one of a cluster.
 //! - Without a mesh, the server is only a store. It logs the reason.
+//! - An interrupted first start resumes. It marks the data directory before it writes anything else.
 
 use std::{fs, io, path::Path};
 
+use anyhow::Context;
 use member::InitialCluster;
 use tracing::info;
 
 use crate::{
     Settings,
-    bootstrap::{self, MtlsMode},
+    bootstrap::{self, FIRST_START, MtlsMode},
 };
 
 /// Creates a mesh in a new data directory, unless `skip_reason` finds a reason not to. Returns whether it did.
 ///
 /// `credentials`: the directory for the administrator's credentials, relative to the working directory.
 pub async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>, credentials: &Path) -> anyhow::Result<bool> {
-    if !is_new(&settings.member.data_dir) || !is_standalone(&settings.member) {
+    let mark = settings.member.data_dir.join(FIRST_START);
+    let resumes = mark.exists();
+    if !(resumes || is_new(&settings.member.data_dir)) || !is_standalone(&settings.member) {
         return Ok(false);
     }
-    if let Some(reason) = skip_reason(settings, credentials) {
+    if !resumes && let Some(reason) = skip_reason(settings, credentials) {
         info!("this server is a store without a mesh: {reason}. 'meshstore cluster bootstrap' creates a mesh");
         return Ok(false);
     }
+    durable::create_dir(&mark, durable::PRIVATE_DIR).with_context(|| format!("cannot make {}", mark.display()))?;
     let mesh = bootstrap::Settings {
         member: settings.member.clone(),
         trust_domain: None,
@@ -70,7 +75,7 @@ fn skip_reason(settings: &Settings, credentials: &Path) -> Option<String> {
     if std::env::current_dir().is_ok_and(|directory| directory == Path::new("/")) {
         return Some("it was started in the directory /, where no credentials belong".to_owned());
     }
-    fs::create_dir(credentials)
-        .err()
-        .map(|error| format!("cannot make the directory {}: {error}", credentials.display()))
+    // The directory itself is made after the mark. Without the mark, the next start would take it for another mesh's.
+    let writable = tempfile::tempfile_in(durable::parent(credentials));
+    writable.err().map(|error| format!("cannot make the directory {}: {error}", credentials.display()))
 }

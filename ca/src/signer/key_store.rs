@@ -9,9 +9,9 @@
 //! - The root key signs only the issuing certificate, which is valid as long as the root. So the root key is not kept.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    fs::{self, File},
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -113,9 +113,8 @@ impl KeyStore {
         for (directory, name) in [(&self.dir, SHARED_SECRET), (&current, ISSUING_KEY)] {
             let path = directory.join(name);
             if kek.unseal(name, &read_private(&path)?).is_none() {
-                tls::write_private(&path, &kek.seal(name, &self.unseal(directory, name)?)?).map_err(io_error(&path))?;
+                write_private(&path, &kek.seal(name, &self.unseal(directory, name)?)?)?;
             }
-            sync_dir(directory)?;
         }
         // The directories of other CAs are deleted, because `store_active` would reuse one that an interrupted call has
         // left. The CA log has that CA's key, too.
@@ -132,7 +131,7 @@ impl KeyStore {
                 removed.map_err(io_error(&path))?;
             }
         }
-        sync_dir(&self.dir)
+        durable::sync_dir(&self.dir).map_err(io_error(&self.dir))
     }
 
     /// Whether the directory exists.
@@ -177,19 +176,18 @@ impl KeyStore {
         if self.current()? != directory {
             if directory.symlink_metadata().is_err() {
                 create_dir_atomically(&directory, |staging| {
-                    write_new(&staging.join(ROOT_CERTIFICATE), &active.root)?;
-                    write_new(&staging.join(ISSUING_CERTIFICATE), &active.issuing)?;
+                    write_private(&staging.join(ROOT_CERTIFICATE), &active.root)?;
+                    write_private(&staging.join(ISSUING_CERTIFICATE), &active.issuing)?;
                     if !active.parents().is_empty() {
                         let parents: String =
                             active.parents().iter().map(|parent| tls::certificate_pem(parent)).collect();
-                        write_new(&staging.join(PARENTS), parents.as_bytes())?;
+                        write_private(&staging.join(PARENTS), parents.as_bytes())?;
                     }
-                    write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, pkcs8)?)
+                    write_private(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, pkcs8)?)
                 })?;
             }
             let path = self.dir.join(ACTIVE);
-            tls::write_private(&path, const_hex::encode(active.issuer_key_id).as_bytes()).map_err(io_error(&path))?;
-            sync_dir(&self.dir)?;
+            write_private(&path, const_hex::encode(active.issuer_key_id).as_bytes())?;
         }
         self.remove_entries(|name, path| ![ACTIVE, SHARED_SECRET, TRUSTED_ROOTS].contains(&name) && path != directory)
     }
@@ -197,7 +195,7 @@ impl KeyStore {
     pub(super) fn store_trusted_roots(&self, trusted: &[TrustedCa]) -> Result<(), CaError> {
         let path = self.dir.join(TRUSTED_ROOTS);
         let roots: String = trusted.iter().map(|ca| tls::certificate_pem(&ca.root)).collect();
-        tls::write_private(&path, roots.as_bytes()).map_err(io_error(&path))
+        write_private(&path, roots.as_bytes())
     }
 
     /// The roots of all trusted CAs, as saved on disk. `None` before the first rotation.
@@ -274,10 +272,10 @@ impl KeyStore {
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
         let kek = self.sealing_kek()?;
         create_dir_atomically(&self.dir, |staging| {
-            write_new(&staging.join(ROOT_CERTIFICATE), &given.root)?;
-            write_new(&staging.join(ISSUING_CERTIFICATE), &given.issuing)?;
-            write_new(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, shared.as_bytes())?)?;
-            write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &given.issuing_key)?)
+            write_private(&staging.join(ROOT_CERTIFICATE), &given.root)?;
+            write_private(&staging.join(ISSUING_CERTIFICATE), &given.issuing)?;
+            write_private(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, shared.as_bytes())?)?;
+            write_private(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &given.issuing_key)?)
         })
     }
 
@@ -307,11 +305,11 @@ impl KeyStore {
         let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
         create_dir_atomically(&self.dir, |staging| {
-            write_new(&staging.join(ROOT_CERTIFICATE), &certificate(CaTier::Root)?)?;
-            write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(CaTier::Issuing)?)?;
-            write_new(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &issuing_key.pkcs8)?)?;
+            write_private(&staging.join(ROOT_CERTIFICATE), &certificate(CaTier::Root)?)?;
+            write_private(&staging.join(ISSUING_CERTIFICATE), &certificate(CaTier::Issuing)?)?;
+            write_private(&staging.join(ISSUING_KEY), &kek.seal(ISSUING_KEY, &issuing_key.pkcs8)?)?;
             let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
-            write_new(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, &shared[..])?)
+            write_private(&staging.join(SHARED_SECRET), &kek.seal(SHARED_SECRET, &shared[..])?)
         })
     }
 
@@ -322,8 +320,7 @@ impl KeyStore {
         }
         if self.local_kek.symlink_metadata().is_err() {
             // A crash must not leave an empty file, which every later start would reject.
-            tls::write_private(&self.local_kek, &Kek::generate()?[..]).map_err(io_error(&self.local_kek))?;
-            sync_parent(&self.local_kek)?;
+            write_private(&self.local_kek, &Kek::generate()?[..])?;
         }
         self.read_local_kek()
     }
@@ -378,11 +375,9 @@ impl IssuerInfo {
 fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<(), CaError>) -> Result<(), CaError> {
     let staging = directory.with_extension("new");
     remove_leftover(&staging)?;
-    make_dir(&staging)?;
+    durable::create_dir(&staging, durable::PRIVATE_DIR).map_err(io_error(&staging))?;
     fill(&staging)?;
-    sync_dir(&staging)?;
-    fs::rename(&staging, directory).map_err(io_error(directory))?;
-    sync_parent(directory)
+    durable::rename(&staging, directory).map_err(io_error(directory))
 }
 
 pub(super) fn ca_certificate(
@@ -414,10 +409,6 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CaError {
     move |source| CaError::Io { path, source }
 }
 
-fn make_dir(path: &Path) -> Result<(), CaError> {
-    DirBuilder::new().mode(0o700).create(path).map_err(io_error(path))
-}
-
 /// Removes the leftovers of an interrupted bootstrap. No CA log refers to them.
 fn remove_leftover(path: &Path) -> Result<(), CaError> {
     match fs::remove_dir_all(path) {
@@ -426,24 +417,8 @@ fn remove_leftover(path: &Path) -> Result<(), CaError> {
     }
 }
 
-fn write_new(path: &Path, bytes: &[u8]) -> Result<(), CaError> {
-    let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        file.write_all(bytes)?;
-        file.sync_all()
-    };
-    write().map_err(io_error(path))
-}
-
-fn sync_dir(path: &Path) -> Result<(), CaError> {
-    File::open(path).and_then(|dir| dir.sync_all()).map_err(io_error(path))
-}
-
-fn sync_parent(path: &Path) -> Result<(), CaError> {
-    match path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        Some(parent) => sync_dir(parent),
-        None => sync_dir(Path::new(".")),
-    }
+fn write_private(path: &Path, bytes: &[u8]) -> Result<(), CaError> {
+    tls::write_private(path, bytes).map_err(io_error(path))
 }
 
 fn check_dir(path: &Path) -> Result<(), CaError> {

@@ -3,9 +3,7 @@
 //! - Private keys are generated here and never sent.
 
 use std::{
-    fs,
     io::{self, Write},
-    os::unix::fs::DirBuilderExt,
     path::PathBuf,
     time::Duration,
 };
@@ -191,11 +189,7 @@ impl CreateArgs {
             )?;
             return print(&[file.to_string()]);
         }
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(&directory)
-            .map_err(|error| unwritable(&directory, &error))?;
+        durable::create_dir(&directory, 0o755).map_err(|error| unwritable(&directory, &error))?;
         print(&write_credentials(&directory, &key, &chain)?.map(|path| path.display().to_string()))
     }
 }

@@ -6,7 +6,6 @@
 
 use std::{
     env, fs, io,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -264,7 +263,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
 }
 
 fn create_private_dir(path: &Path) -> Result<(), Failure> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| unwritable(path, &error))
+    durable::create_dir(path, durable::PRIVATE_DIR).map_err(|error| unwritable(path, &error))
 }
 
 fn write_private(path: &Path, text: &str) -> Result<(), Failure> {

@@ -4,9 +4,8 @@
 //! - If the directory has a key, it stays, so that a renewal replaces a single file.
 
 use std::{
-    fs::{self, DirBuilder},
+    fs,
     io::{self, Write},
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -72,7 +71,7 @@ impl IssueArgs {
         let request = IssueCertificateRequest { namespace, service_account, csr, ttl_seconds };
         let issued = client.issue_certificate(request).await.map_err(failed)?;
         let (chain_pem, root) = split(&issued.cert_chain)?;
-        let created = DirBuilder::new().recursive(true).mode(0o755).create(&self.out);
+        let created = durable::create_dir(&self.out, 0o755);
         created.map_err(|error| unwritable(&self.out, &error))?;
         if !key_file.exists() {
             tls::write_private(&key_file, key_text.as_bytes()).map_err(|error| unwritable(&key_file, &error))?;

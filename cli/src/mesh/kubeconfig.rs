@@ -9,7 +9,6 @@ use std::{
     fs,
     io::{self, Write},
     net::SocketAddr,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::Once,
     time::{Duration, SystemTime},
@@ -58,7 +57,7 @@ impl KubernetesMesh {
         let user = pod.user().await?;
         let missing = || Failure::bad_args("there is no directory for the certificate").hint("set XDG_STATE_HOME");
         let directory = state_directory().ok_or_else(missing)?.join("kubernetes").join(&user.cache_key);
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        let created = durable::create_dir(&directory, durable::PRIVATE_DIR);
         created.map_err(|error| unwritable(&directory, &error))?;
         // Two concurrent commands would leave the key of one with the certificate of the other.
         let lock = fs::File::open(&directory)?;

@@ -2,8 +2,8 @@
 
 use std::{
     fs,
-    io::{self, Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::Path,
 };
 
@@ -102,28 +102,15 @@ pub fn private_key_pem(pkcs8: &[u8]) -> Zeroizing<String> {
 /// # Errors
 /// The system's error.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    write(path, content, 0o600)
+    durable::write(path, content, durable::PRIVATE_FILE)
 }
 
-/// Writes a file that is world-readable. It replaces an older one atomically, after an fsync.
+/// Writes a file that is world-readable. It replaces an older one atomically and durably.
 ///
 /// # Errors
 /// The system's error.
 pub fn write_public(path: &Path, content: &[u8]) -> io::Result<()> {
-    write(path, content, 0o644)
-}
-
-fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)
+    durable::write(path, content, 0o644)
 }
 
 /// Source: RFC 7468, section 2. The text is built in one allocation, so that no copy of a key stays in memory.

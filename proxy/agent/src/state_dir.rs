@@ -153,17 +153,11 @@ impl StateDir {
         if self.handed_over.is_cancelled() {
             return Ok(None);
         }
-        let temporary = format!(".{name}.new");
-        self.remove(&temporary)?;
-        let temporary = self.path.join(temporary);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let mut buffered = io::BufWriter::new(file);
+        let pending = durable::PendingFile::create(&self.path.join(name), durable::PRIVATE_FILE)?;
+        let mut buffered = io::BufWriter::new(pending.file());
         write(&mut buffered)?;
-        let file = buffered.into_inner()?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.path.join(name))?;
-        dir.sync_all()?;
-        Ok(Some(file))
+        buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
+        pending.commit().map(Some)
     }
 
     /// Appends to a `file` that [`Self::write_with`] has returned, and syncs it. Writes nothing and returns `false` if

@@ -51,7 +51,7 @@ pub fn check(directory: &Path) -> io::Result<()> {
 /// can reach it.
 pub(crate) fn create_for_proxy(config: &Config, directory: &Path, mode: u32, flag: &str) -> io::Result<()> {
     if config.is_in_pod() {
-        return DirBuilder::new().recursive(true).mode(mode).create(directory);
+        return durable::create_dir(directory, mode);
     }
     create(directory, mode, flag)
 }
@@ -81,7 +81,8 @@ fn find_or_create(path: &Path, mode: Option<u32>) -> io::Result<Metadata> {
     let create = |mode| {
         DirBuilder::new().mode(mode).create(path)?;
         // The umask must not lock out an application that runs as another user.
-        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+        durable::sync_dir(durable::parent(path))
     };
     let created = mode.map_or(Ok(()), create);
     match created {

@@ -56,11 +56,16 @@ impl Volume {
 
     /// Makes the next start remove all other members.
     pub(super) fn request_force(&self) -> io::Result<()> {
-        fs::write(self.member.data_dir.with_extension(FORCE), "")
+        tls::write_private(&self.member.data_dir.with_extension(FORCE), b"")
     }
 
     pub(super) fn take_force_request(&self) -> io::Result<bool> {
-        Ok(if_exists(fs::remove_file(self.member.data_dir.with_extension(FORCE)))?.is_some())
+        let was_requested = if_exists(fs::remove_file(self.member.data_dir.with_extension(FORCE)))?.is_some();
+        if was_requested {
+            // A request that came back after a power loss would remove the members that have joined since.
+            durable::sync_dir(durable::parent(&self.member.data_dir))?;
+        }
+        Ok(was_requested)
     }
 
     /// Empties the data directory. The last member that was set aside stays on the volume, for an operator who needs
@@ -74,7 +79,7 @@ impl Volume {
         let stale = self.member.data_dir.with_extension(STALE);
         warn!(moved_to = %stale.display(), "the member on this volume belongs to an earlier cluster");
         if_exists(fs::remove_dir_all(&stale))?;
-        Ok(fs::rename(&self.member.data_dir, stale)?)
+        Ok(durable::rename(&self.member.data_dir, &stale)?)
     }
 
     /// With an external key-encryption key, the volume must not give away the keys that lie beside the data directory.

@@ -5,11 +5,11 @@ use crate::{
     failure::{Exit, Failure},
     progress_bar::ProgressBar,
 };
+use durable::{PRIVATE_FILE, PendingFile};
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 /// Saves a snapshot of a member to a file
@@ -28,21 +28,15 @@ impl SaveArgs {
         }
         let mut part = self.file.clone();
         part.as_mut_os_string().push(".part");
-        let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part);
-        let mut file = opened
+        let pending = PendingFile::create_as(&self.file, &part, PRIVATE_FILE)
             .map_err(|error| Failure::new(Exit::Interrupted, format!("could not open {} ({error})", part.display())))?;
-        if let Err(failure) = receive(&context, &mut file).await {
-            // The partial file is useless. It is no error if it cannot be removed.
-            let _ = fs::remove_file(&part);
-            return Err(failure);
-        }
-        fs::rename(&part, &self.file)?;
-        sync_directory(&self.file)?;
+        receive(&context, pending.file()).await?;
+        pending.commit()?;
         Ok(writeln!(io::stdout(), "Snapshot saved at {}", self.file.display())?)
     }
 }
 
-async fn receive(context: &Context, file: &mut File) -> Result<(), Failure> {
+async fn receive(context: &Context, mut file: &File) -> Result<(), Failure> {
     let mut snapshot = context.client()?.snapshot().await?;
     let mut bar = None;
     let mut done = 0;
@@ -52,11 +46,5 @@ async fn receive(context: &Context, file: &mut File) -> Result<(), Failure> {
         // The first chunk has the size of the snapshot.
         bar.get_or_insert_with(|| ProgressBar::new(done + snapshot.remaining_bytes())).show("saving", done);
     }
-    Ok(file.sync_all()?)
-}
-
-/// A new file is durable once its directory is synced.
-fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(directory)?.sync_all()
+    Ok(())
 }

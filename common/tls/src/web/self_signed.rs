@@ -8,7 +8,7 @@
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -68,7 +68,7 @@ fn is_usable(files: &CertificateFiles, hosts: &[String]) -> Result<bool, Credent
 }
 
 fn write(directory: &Path, files: &CertificateFiles, certificate: &str, key: &str) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    durable::create_dir(directory, durable::PRIVATE_DIR)?;
     match fs::remove_file(&files.cert) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

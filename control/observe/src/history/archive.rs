@@ -251,7 +251,7 @@ impl Archive {
     fn write_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         // The lock also keeps two writers of a file from sharing its temporary file.
         let mut unsaved_origin = self.unsaved_origin.lock();
-        fs::create_dir_all(&self.directory)?;
+        durable::create_dir(&self.directory, 0o777)?;
         let disk = rustix::fs::statvfs(&self.directory)?;
         let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 5).min(RESERVE_BYTES_MAX);
         if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve + content.len() as u64 {
@@ -262,12 +262,7 @@ impl Archive {
             tls::write_private(&self.directory.join(ORIGIN_FILE), text.as_bytes())?;
             *unsaved_origin = None;
         }
-        if let Err(error) = tls::write_private(path, content) {
-            // Remove the temporary file. If that fails too, the next start removes it.
-            fs::remove_file(path.with_added_extension("new")).ok();
-            return Err(error);
-        }
-        Ok(())
+        tls::write_private(path, content)
     }
 
     fn delete(&self, name: SegmentName) -> io::Result<()> {
