@@ -7,7 +7,6 @@ use std::{
     fs::{self, File},
     io::{self, IsTerminal, Write},
     num::NonZeroUsize,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -97,12 +96,11 @@ impl BackupArgs {
 
     async fn save_in_file(&self, source: Source) -> Result<(), Failure> {
         let path = self.path(&source)?;
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = durable::parent(&path);
         let unwritten = |error: io::Error| unwritable(&path, &error);
-        let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", directory).map_err(unwritten)?;
-        let summary = source.save(partial.as_file()).await?;
-        partial.persist(&path).map_err(|error| unwritten(error.error))?;
-        File::open(directory).and_then(|directory| directory.sync_all()).map_err(unwritten)?;
+        let partial = durable::PendingFile::create(&path, durable::PRIVATE_FILE).map_err(unwritten)?;
+        let summary = source.save(partial.file()).await?;
+        partial.commit().map_err(unwritten)?;
         writeln!(io::stderr(), "{summary}")?;
         self.output.print_line(&json!({"file": path.to_string_lossy()}), path.display())?;
         let files = fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_file());
@@ -134,7 +132,7 @@ impl BackupArgs {
         if !target.is_dir() && self.keep.is_none() && !target.as_os_str().as_encoded_bytes().ends_with(b"/") {
             return Ok(target.clone());
         }
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(target).map_err(|error| unwritable(target, &error))?;
+        durable::create_dir(target, durable::PRIVATE_DIR).map_err(|error| unwritable(target, &error))?;
         Ok(target.join(backup::new_name(&source.trust_domain, &source.keys)))
     }
 }
@@ -151,7 +149,8 @@ impl Source {
     /// Writes the backup into `file`. Returns the message for the user.
     async fn save(self, file: &File) -> Result<String, Failure> {
         let Self { trust_domain, keys, snapshot, passphrase } = self;
-        let saved = backup::save(file, Header::new(&trust_domain, &keys), snapshot, passphrase, backup::LOG_N).await;
+        let saved =
+            backup::save(file, Header::new(&trust_domain, &keys), snapshot, passphrase, backup::LOG_N, u64::MAX).await;
         saved.map_err(|error| error.context("cannot save the backup"))?;
         let bytes = file.metadata()?.len().try_into().unwrap_or_default();
         Ok(format!("Saved and verified a backup of {trust_domain} with the CA's keys, {}:", size(bytes)))

@@ -21,7 +21,9 @@ use std::{
     collections::BTreeSet,
     ffi::OsString,
     net::SocketAddr,
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use ::server::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
@@ -149,6 +151,17 @@ pub(crate) fn without_empty_flags(words: impl IntoIterator<Item = OsString>) -> 
     empty_values::without_empty_flags(&command, words)
 }
 
+/// Replaces this process by a new server with the same arguments and the same process ID, so that nothing that was
+/// derived from a damaged state is left in memory. Returns only if that fails.
+fn restart(cause: anyhow::Error) -> anyhow::Error {
+    warn!(error = %cause, "restarting");
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let exec = |program| Command::new(program).arg0(name).args(arguments).exec();
+    let error = std::env::current_exe().map_or_else(|error| error, exec);
+    cause.context(format!("cannot restart ({error})"))
+}
+
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let (args, unknown) = match &self.config_file {
@@ -177,14 +190,18 @@ impl Args {
             let text = file_flags.add_flag(file_of(&error), types::error_chain(error.as_ref()));
             Failure::from_text(text)
         };
-        signals::until_stopped(|stop| async {
+        signals::until_stopped(|stop| async move {
             if let Some(pod) = &pod {
                 Box::pin(stateful_set::become_member(&settings.member, pod, mtls, &stop)).await?;
             }
             if stop.is_cancelled() {
                 return Ok(());
             }
-            Box::pin(running::run(settings, stop)).await.map_err(failed)
+            // The server cancels its own token when it stops, so only this one shows a signal.
+            match Box::pin(running::run(settings, stop.child_token())).await {
+                Err(error) if running::needs_repair(&error) && !stop.is_cancelled() => Err(failed(restart(error))),
+                outcome => outcome.map_err(failed),
+            }
         })
         .await
     }

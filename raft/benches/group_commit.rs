@@ -113,7 +113,7 @@ async fn measure(dir: &Path, clients: usize, duration: Duration) -> Result<(), B
 }
 
 async fn start(dir: &Path) -> Result<Raft<Store>, Box<dyn std::error::Error>> {
-    let log = Engine::open(&dir.join("log"), KEYSPACES, &Options::default())?;
+    let log = Engine::journal(&dir.join("log"), KEYSPACES)?;
     let engine = Engine::open(&dir.join("state"), &[STATE], &Options::default())?;
     Ok(Raft::start(Config::new(ClusterId(1), MemberId(1)), log, Store { engine, next: 0 }, Arc::new(NoPeers)).await?)
 }

@@ -18,6 +18,7 @@ use std::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use futures_util::{FutureExt, Stream, TryStreamExt, future::BoxFuture};
@@ -25,7 +26,11 @@ use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
 use tracing::info;
 use types::Release;
 
@@ -33,6 +38,7 @@ use crate::{
     CommittedEntry, Config, ProposeError, RaftError, SnapshotReceiver, StateMachine, StateMachineError, StateSnapshot,
     codec::{self, AppliedState, payload_bytes},
     fatal::Fatal,
+    log::Retention,
     membership::MemberSet,
     pending_proposals::PendingProposals,
     release::check_not_too_old,
@@ -58,8 +64,8 @@ enum Request {
 enum Query {
     /// Queries the applied state.
     AppliedState(oneshot::Sender<AppliedState>),
-    /// Starts a snapshot: returns its metadata, and the future that makes it durable.
-    Sync(oneshot::Sender<(SnapshotMeta, Syncing)>),
+    /// Starts a snapshot: returns its metadata, the state that will be durable, and the future that makes it so.
+    Sync(oneshot::Sender<(SnapshotMeta, AppliedState, Syncing)>),
     /// Completes a snapshot: it is durable now, or the member stops.
     Synced(SnapshotMeta, Result<(), StateMachineError>, oneshot::Sender<()>),
     /// Queries the last snapshot's metadata.
@@ -94,17 +100,37 @@ impl SharedSnapshot {
 /// openraft's view of the state machine. Sends every request to the apply thread, which exits when the last clone is
 /// dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct ApplyHandle(mpsc::Sender<Request>);
+pub(crate) struct ApplyHandle {
+    requests: mpsc::Sender<Request>,
+    retention: Retention,
+}
 
 /// A handle that does not keep the apply thread alive.
 #[derive(Clone, Debug)]
-pub(crate) struct WeakApplyHandle(mpsc::WeakSender<Request>);
+pub(crate) struct WeakApplyHandle {
+    requests: mpsc::WeakSender<Request>,
+    retention: Retention,
+}
 
 impl WeakApplyHandle {
     /// Starts to receive the snapshot with this ID.
     pub(crate) async fn receive_snapshot(&self, id: String) -> io::Result<Box<dyn SnapshotReceiver>> {
-        let apply_handle = ApplyHandle(self.0.upgrade().ok_or_else(apply_thread_stopped)?);
+        let apply_handle = ApplyHandle {
+            requests: self.requests.upgrade().ok_or_else(apply_thread_stopped)?,
+            retention: self.retention.clone(),
+        };
         apply_handle.query(|reply_to| Query::ReceiveSnapshot(id, reply_to)).await?.map_err(io::Error::other)
+    }
+}
+
+/// Measures what the apply thread is doing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ApplyStall(Arc<Mutex<Option<Instant>>>);
+
+impl ApplyStall {
+    /// How long the current batch or query has taken. Zero if there is none.
+    pub(crate) fn now(&self) -> Duration {
+        self.0.lock().map_or(Duration::ZERO, |started| started.elapsed())
     }
 }
 
@@ -117,6 +143,8 @@ pub(crate) struct ApplyThread<M: StateMachine> {
     outgoing_snapshot: Weak<SharedSnapshot>,
     /// After this many further entries log purging no longer waits for a snapshot transfer.
     transfer_lag_entries_max: u64,
+    retention: Retention,
+    stall: ApplyStall,
     requests: mpsc::Receiver<Request>,
     pending: Arc<PendingProposals<M::Response>>,
     applied: watch::Sender<Option<LogId>>,
@@ -134,6 +162,7 @@ pub(crate) struct ApplyProgress {
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     /// The cluster's version as of the last applied entry.
     pub(crate) version: watch::Receiver<Option<Release>>,
+    pub(crate) stall: ApplyStall,
 }
 
 /// Creates the apply thread's body, the handle to it, and what it publishes.
@@ -142,6 +171,7 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
     applied_state: AppliedState,
     pending: Arc<PendingProposals<M::Response>>,
     config: &Config,
+    retention: Retention,
     fatal: Fatal,
 ) -> (ApplyHandle, ApplyThread<M>, ApplyProgress) {
     let (sender, requests) = mpsc::channel(REQUESTS_MAX);
@@ -150,12 +180,16 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
     let (version, version_receiver) = watch::channel(machine.version());
     let transfer_lag_entries_max =
         config.snapshot_count.saturating_mul(10).saturating_add(config.snapshot_catchup_entries);
+    let stall = ApplyStall::default();
+    retention.set_applied(applied_state.applied, machine.version());
     let thread = ApplyThread {
         machine,
         applied_state,
         last_snapshot: None,
         outgoing_snapshot: Weak::new(),
         transfer_lag_entries_max,
+        retention: retention.clone(),
+        stall: stall.clone(),
         requests,
         pending,
         applied,
@@ -165,9 +199,9 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
         fatal,
     };
     (
-        ApplyHandle(sender),
+        ApplyHandle { requests: sender, retention },
         thread,
-        ApplyProgress { applied: applied_receiver, member_set: member_set_receiver, version: version_receiver },
+        ApplyProgress { applied: applied_receiver, member_set: member_set_receiver, version: version_receiver, stall },
     )
 }
 
@@ -183,13 +217,15 @@ impl<M: StateMachine> ApplyThread<M> {
                     None => return,
                 },
             };
+            *self.stall.0.lock() = Some(Instant::now());
             let done = match request {
                 Request::Apply(entries) => {
                     let entries = self.batch_with_queued(entries, &mut next);
-                    self.apply(entries)
+                    self.apply_in_batches(entries)
                 }
                 Request::Query(query) => self.run_query(query),
             };
+            *self.stall.0.lock() = None;
             if let Err(error) = done {
                 return self.fatal.report(error);
             }
@@ -214,6 +250,16 @@ impl<M: StateMachine> ApplyThread<M> {
             }
         }
         entries
+    }
+
+    /// Applies the entries together, except that some end a batch: see [`StateMachine::ends_batch`].
+    fn apply_in_batches(&mut self, mut entries: Vec<Entry>) -> Result<(), RaftError> {
+        let ends_batch = |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(proposal) if M::ends_batch(&proposal.commands));
+        while let Some(last) = entries.iter().position(ends_batch).filter(|last| last + 1 < entries.len()) {
+            let rest = entries.split_off(last + 1);
+            self.apply(std::mem::replace(&mut entries, rest))?;
+        }
+        self.apply(entries)
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
@@ -255,6 +301,7 @@ impl<M: StateMachine> ApplyThread<M> {
         });
         let version = self.machine.version();
         self.version.send_if_modified(|before| std::mem::replace(before, version) != version);
+        self.retention.set_applied(self.applied_state.applied, version);
         self.applied.send_replace(self.applied_state.applied)
     }
 
@@ -293,7 +340,7 @@ impl<M: StateMachine> ApplyThread<M> {
                         .as_deref()
                         .map_or(&self.applied_state, |snapshot| &snapshot.applied_state),
                 );
-                drop(reply_to.send((meta, self.machine.sync().boxed())));
+                drop(reply_to.send((meta, self.applied_state.clone(), self.machine.sync().boxed())));
             }
             Query::Synced(meta, synced, reply_to) => {
                 synced?;
@@ -324,7 +371,9 @@ impl<M: StateMachine> ApplyThread<M> {
     fn current_outgoing_snapshot(&self) -> Option<Arc<SharedSnapshot>> {
         let index = |applied_state: &AppliedState| applied_state.applied.map_or(0, |applied| applied.index);
         let snapshot = self.outgoing_snapshot.upgrade()?;
-        if index(&self.applied_state) - index(&snapshot.applied_state) > self.transfer_lag_entries_max {
+        if index(&self.applied_state) - index(&snapshot.applied_state) > self.transfer_lag_entries_max
+            || self.retention.is_too_far_behind(snapshot.applied_state.applied)
+        {
             snapshot.is_stale.store(true, Ordering::Relaxed);
         }
         Some(snapshot).filter(|snapshot| snapshot.is_recent())
@@ -381,7 +430,7 @@ pub(crate) fn read_applied_state<M: StateMachine>(machine: &M) -> Result<Applied
 
 impl ApplyHandle {
     async fn send(&self, request: Request) -> io::Result<()> {
-        self.0.send(request).await.map_err(|_| apply_thread_stopped())
+        self.requests.send(request).await.map_err(|_| apply_thread_stopped())
     }
 
     async fn query<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> io::Result<T> {
@@ -396,7 +445,7 @@ impl ApplyHandle {
     }
 
     pub(crate) fn downgrade(&self) -> WeakApplyHandle {
-        WeakApplyHandle(self.0.downgrade())
+        WeakApplyHandle { requests: self.requests.downgrade(), retention: self.retention.clone() }
     }
 }
 
@@ -432,7 +481,8 @@ impl RaftStateMachine<Types> for ApplyHandle {
         match snapshot {
             SnapshotContent::OwnState => Ok(()),
             SnapshotContent::Received(received) => {
-                self.query(|reply_to| Query::Install(Box::new(meta.clone()), received, reply_to)).await
+                self.query(|reply_to| Query::Install(Box::new(meta.clone()), received, reply_to)).await?;
+                self.retention.set_durable(self.query(Query::AppliedState).await?).await
             }
         }
     }
@@ -448,9 +498,10 @@ impl RaftSnapshotBuilder<Types> for ApplyHandle {
     type SnapshotData = SnapshotContent;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (meta, syncing) = self.query(Query::Sync).await?;
+        let (meta, state, syncing) = self.query(Query::Sync).await?;
         let synced = syncing.await;
         self.query(|reply_to| Query::Synced(meta.clone(), synced, reply_to)).await?;
+        self.retention.set_durable(state).await?;
         Ok(Snapshot { meta, snapshot: SnapshotContent::OwnState })
     }
 }

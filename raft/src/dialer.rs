@@ -49,12 +49,15 @@ const WINDOW_BYTES: u32 = 8 << 20;
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Sets timeouts, keep-alives and flow-control windows for a connection between members. An unresponsive connection is
-/// closed after an election timeout.
-pub fn tune_endpoint(endpoint: Endpoint, config: &Config) -> Endpoint {
+/// closed after an election timeout if it carries heartbeats, and otherwise after two and a half.
+pub fn tune_endpoint(endpoint: Endpoint, config: &Config, class: ConnectionClass) -> Endpoint {
     let idle_timeout = config.election_timeout.min(Duration::from_secs(30));
+    // A ping waits behind all data in the socket. So a connection with much data is pinged only after it has been
+    // silent for as long as a stream may be.
+    let ping_interval = if class == ConnectionClass::Heartbeat { idle_timeout / 2 } else { idle_timeout * 2 };
     endpoint
         .connect_timeout(idle_timeout.max(CONNECT_TIMEOUT_MIN))
-        .http2_keep_alive_interval(idle_timeout / 2)
+        .http2_keep_alive_interval(ping_interval)
         .keep_alive_timeout(idle_timeout / 2)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true)

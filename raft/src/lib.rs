@@ -14,7 +14,8 @@
 //! - A command is applied at most once, even if the leader changes while it is forwarded.
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
 //! - A corrupt record is an error that names it. It is never skipped, and the log is never truncated there.
-//! - Every queue is bounded. A command that is rejected because a queue is full was not appended.
+//! - The log is the only record of an entry until the state is durable, and is purged only up to there.
+//! - Every queue is bounded, and so is the log, in bytes. A command that is rejected because a queue is full was not appended.
 //! - A voter that lost its data is detected by the other members, and is excluded from the cluster.
 
 mod apply;
@@ -26,6 +27,7 @@ mod error;
 mod fatal;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod housekeeping;
 mod identity;
 mod log;
 mod member;
@@ -50,9 +52,10 @@ pub use config::{Config, InitialClusterState};
 pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
 pub use error::{MembershipChangeError, ProposeError, RaftError, ReadError, StateMachineError};
 pub use identity::{ClusterId, MemberId, Node};
+pub use log::{StateCheck, check_state, is_complete, recorded_members};
 pub use member::Raft;
 pub use membership::{Member, Role};
-pub use service::AuthenticatedPeer;
+pub use service::{AuthenticatedPeer, ProgressReports};
 pub use state_machine::{CommittedEntry, SnapshotPart, SnapshotReceiver, StateMachine, StateSnapshot};
 pub use status::{Leadership, Progress, Status};
 

@@ -11,6 +11,8 @@
 mod cache;
 mod disk;
 mod force_new_cluster;
+mod retention;
+mod state_check;
 mod writer;
 
 use std::{
@@ -34,18 +36,21 @@ use types::DurationHistogram;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::disk::put_record;
+pub use self::state_check::{StateCheck, check_state, is_complete, recorded_members};
 pub(crate) use self::{
     disk::{KEYSPACES, RecoveredLog, recover},
     force_new_cluster::force_new_cluster,
+    retention::Retention,
     writer::Writer,
 };
 use crate::{
-    RaftError,
+    Config, RaftError,
     boot_history::LastSeen,
     codec::payload_bytes,
     fatal::Fatal,
     log::{
         cache::{IndexRange, LogCache},
+        retention::StateProgress,
         writer::{Change, Operation},
     },
     types::{Entry, LogId, Types, Vote},
@@ -63,6 +68,7 @@ struct CachedState {
     /// The last entry, or `purged` if the log is empty.
     last: Option<LogId>,
     cache: LogCache,
+    progress: StateProgress,
     /// Counts truncations and purges, so that a reader notices one that happens while it reads.
     removals: u64,
 }
@@ -110,8 +116,8 @@ impl LogStore {
         read_bytes_max: usize,
         fatal: Fatal,
     ) -> (Self, Writer, LogClosed) {
-        let RecoveredLog { vote, committed, purged, last, cache, .. } = recovered;
-        let state = CachedState { vote, committed, purged, last, cache, removals: 0 };
+        let RecoveredLog { vote, committed, purged, last, cache, progress, .. } = recovered;
+        let state = CachedState { vote, committed, purged, last, cache, progress, removals: 0 };
         let (sender, closed) = oneshot::channel();
         let shared = Arc::new(SharedLog {
             engine,
@@ -129,6 +135,11 @@ impl LogStore {
     /// How long synced writes took.
     pub(crate) fn fsync_durations(&self) -> Arc<DurationHistogram> {
         Arc::clone(&self.shared.fsync_durations)
+    }
+
+    /// Bounds this log by the limits of `config`.
+    pub(crate) fn retention(&self, config: &Config) -> Retention {
+        Retention::new(&self.shared, &self.operations, config)
     }
 
     /// Reports how long the current write has taken.
@@ -237,8 +248,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Records the commit index, which is saved with the next write. If a crash leaves an older value, more entries are
-    /// applied again.
+    /// Records the commit index, which is saved with the next write, or when the log has become idle.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         state.committed = committed.or(state.committed);

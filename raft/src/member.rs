@@ -28,6 +28,7 @@ use crate::{
     ReadError, StateMachine, Status,
     apply::{self, Openraft},
     fatal::Fatal,
+    housekeeping,
     log::LogClosed,
     member::startup::{MemberComponents, openraft_config, prepare, start_openraft, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
@@ -36,11 +37,14 @@ use crate::{
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, ProposalQueue},
     read::{ReadIndexLoop, ReadWaiter},
-    service::{self, Service, SnapshotSlot},
+    service::{self, ProgressReports, Service, SnapshotSlot},
     threads::Threads,
     types::{LogId, Types},
     watchdog::Watchdog,
 };
+
+/// How often [`Raft::purge_applied`] checks for its snapshot.
+const SNAPSHOT_POLL: Duration = Duration::from_millis(10);
 
 /// A member of a cluster. Clones share it. Call [`Raft::shutdown`] at the end: if the last clone is only dropped, the
 /// member stops as if it had crashed.
@@ -145,7 +149,7 @@ impl<M: StateMachine> Raft<M> {
             threads,
             log,
         } = components;
-        let apply::ApplyProgress { applied, member_set, version: _ } = progress;
+        let apply::ApplyProgress { applied, member_set, version: _, stall: apply_stall } = progress;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let member_state = Arc::new(MemberState::new(config.member));
@@ -185,10 +189,13 @@ impl<M: StateMachine> Raft<M> {
             config: config.clone(),
             changes: Arc::clone(&changes),
             stall,
+            apply_stall,
             member_set: member_set.clone(),
             fatal: fatal.clone(),
         };
         tasks.spawn(fatal.clone().guard("raft-watchdog", watchdog.run(stop.clone())));
+        let housekeeping = housekeeping::run(openraft.clone(), peers.retention.clone(), stop.clone());
+        tasks.spawn(fatal.clone().guard("raft-housekeeping", housekeeping));
         tasks.close();
 
         let member = config.member;
@@ -233,7 +240,7 @@ impl<M: StateMachine> Raft<M> {
     /// The gRPC service `meshstore.peer.v1.Peer`. Mount it where the other members' [`Dialer`] connects to, until the
     /// member has shut down. The listener must authenticate callers as members of this cluster; the service checks
     /// which member a caller claims to be.
-    pub fn service(&self) -> PeerServer<impl Peer + Clone> {
+    pub fn service(&self) -> ProgressReports<PeerServer<impl Peer + Clone>> {
         self.0.service.clone().server()
     }
 
@@ -356,6 +363,7 @@ impl<M: StateMachine> Raft<M> {
                     round_trip: contact.map(|contact| contact.round_trip),
                     applied_index: contact.map(|contact| contact.applied_index),
                     release: self.0.known_peers.releases.of(MemberId(member)),
+                    boot_id: self.0.known_peers.boot_id(member),
                 }
             })
             .collect()
@@ -419,13 +427,21 @@ impl<M: StateMachine> Raft<M> {
         // The applied entry comes from the apply thread, because openraft's metrics may not show it yet.
         let Some(applied) = *self.0.applied.borrow() else { return Ok(()) };
         let stop_error = |reason: String| self.0.fatal.get().unwrap_or_else(|| stopped(&reason));
-        openraft.trigger().snapshot().await.map_err(|error| stop_error(error.to_string()))?;
-        let all = openraft.wait(None);
-        let durable = all.metrics(|metrics| metrics.snapshot >= Some(applied), "the state is durable").await;
-        durable.map_err(|error| stop_error(error.to_string()))?;
+        // openraft ignores a trigger while it takes an earlier snapshot.
+        while openraft.metrics().borrow_watched().snapshot < Some(applied) {
+            openraft.trigger().snapshot().await.map_err(|error| stop_error(error.to_string()))?;
+            tokio::time::sleep(SNAPSHOT_POLL).await;
+        }
         openraft.trigger().purge_log(applied.index).await.map_err(|error| stop_error(error.to_string()))?;
-        let purged = all.metrics(|metrics| metrics.purged >= Some(applied), "the log is purged").await;
+        let wait = openraft.wait(None);
+        let purged = wait.metrics(|metrics| metrics.purged >= Some(applied), "the log is purged").await;
         purged.map(drop).map_err(|error| stop_error(error.to_string()))
+    }
+
+    /// Says whether the member's disk is short of space. The log then keeps no entries for other members, and is purged
+    /// after a few megabytes.
+    pub fn set_disk_short(&self, is_short: bool) {
+        self.0.changes.peers.retention.set_disk_short(is_short);
     }
 
     /// The fsync latency of the log, since startup.

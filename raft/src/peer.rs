@@ -20,7 +20,7 @@ mod snapshot_sender;
 pub(crate) mod wire;
 
 pub(crate) use self::{
-    client::{Peers, ProposalStream, ReadIndexStream, message_bytes_max},
+    client::{PROGRESS_KEY, Peers, ProposalStream, ReadIndexStream, message_bytes_max},
     known_peers::KnownPeers,
     network::Network,
     ping::{PingResults, ping_peers},

@@ -41,6 +41,7 @@ use self::leader_connection::{LeaderConnection, SendOutcome};
 use crate::{
     Config, Leadership, ProposeError,
     apply::Openraft,
+    log::Retention,
     member_state::MemberState,
     peer::Peers,
     pending_proposals::{Caller, EntryState, PendingEntry, PendingProposals},
@@ -97,6 +98,7 @@ pub(crate) struct Batcher<A> {
     limits: BatcherLimits,
     slots: Arc<Semaphore>,
     leader_connection: LeaderConnection,
+    retention: Retention,
     /// Number of the next entry.
     sequence: u64,
     /// Entries that may have to be sent again, with the time when they were batched, by sequence.
@@ -173,6 +175,7 @@ impl<A: Send + 'static> Batcher<A> {
             member_state,
             limits,
             slots: Arc::new(Semaphore::new(limits.entries_in_flight_max as usize)),
+            retention: peers.retention.clone(),
             leader_connection: LeaderConnection::new(
                 peers,
                 limits.entries_in_flight_max as usize * 2,
@@ -245,6 +248,7 @@ impl<A: Send + 'static> Batcher<A> {
         }
         match self.leader_connection.send(proposal, || self.pending.deadline(sequence)) {
             SendOutcome::Forwarded => {}
+            SendOutcome::Local if self.retention.is_full() => self.on_rejected(sequence, term),
             SendOutcome::Local => self.write(sequence, proposal.clone(), term).await,
             SendOutcome::Failed => self.on_rejected(sequence, term),
         }

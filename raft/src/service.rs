@@ -1,5 +1,6 @@
 //! The server side of calls from other members.
 
+mod progress;
 mod snapshot_receiver;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 use types::Release;
 
+pub use self::progress::ProgressReports;
 pub(crate) use self::snapshot_receiver::{SnapshotOffer, SnapshotSlot};
 use crate::{
     Config, Leadership, MemberId, MembershipChangeError, ReadError,
@@ -59,11 +61,14 @@ impl Service {
     }
 
     /// The tonic service with its message limits.
-    pub(crate) fn server(self) -> pb::peer_server::PeerServer<Self> {
+    pub(crate) fn server(self) -> ProgressReports<pb::peer_server::PeerServer<Self>> {
         let bytes_max = message_bytes_max(&self.0.config);
-        pb::peer_server::PeerServer::new(self)
-            .max_decoding_message_size(bytes_max)
-            .max_encoding_message_size(usize::MAX)
+        let interval = self.0.config.heartbeat;
+        let server = pb::peer_server::PeerServer::new(self);
+        ProgressReports::new(
+            server.max_decoding_message_size(bytes_max).max_encoding_message_size(usize::MAX),
+            interval,
+        )
     }
 }
 
@@ -140,7 +145,7 @@ impl Inner {
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
-    /// Appends a proposal, unless its deadline has passed.
+    /// Appends a proposal, unless its deadline has passed or the log is full.
     async fn append_proposal(
         &self,
         from: ProposalSource,
@@ -153,7 +158,8 @@ impl Inner {
         let sequence = proposal.id.sequence;
         let outcome = pb::ForwardOutcome::Refused.into();
         let rejection = pb::ForwardResponse { sequence, outcome };
-        if wire::deadline_from_wire(opened, request.deadline_us).is_some_and(|deadline| deadline <= Instant::now()) {
+        let deadline = wire::deadline_from_wire(opened, request.deadline_us);
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) || self.peers.retention.is_full() {
             return Ok(std::future::ready(Some(rejection)).boxed());
         }
         let (responder, write_result) = ProgressResponder::complete_only();
@@ -461,6 +467,7 @@ fn append_requests(
         let inner = Arc::clone(&inner);
         async move {
             let request = async {
+                inner.peers.retention.wait_for_apply().await;
                 let Some(request) = requests.message().await? else { return Ok(None) };
                 Inner::own_vote(sender, request.vote.as_ref())?;
                 wire::append_from_wire(request).map(Some).map_err(|error| inner.reject_invalid(&error.into()))

@@ -13,7 +13,7 @@ pub trait StateMachine: Send + 'static {
     type Response: Send + 'static;
 
     /// Raft's last applied log id and membership, as the last [`StateMachine::apply`] or [`StateMachine::install`]
-    /// stored them. `None` if nothing was ever applied.
+    /// stored them. `None` if nothing was ever applied. What it returns at a start must be on stable storage.
     ///
     /// # Errors
     /// A disk error. The member does not start, or stops.
@@ -40,6 +40,12 @@ pub trait StateMachine: Send + 'static {
         entries: Vec<CommittedEntry>,
         applied_state: Bytes,
     ) -> Result<Vec<Vec<Self::Response>>, StateMachineError>;
+
+    /// Whether an entry with these commands must be the last one of its call of [`StateMachine::apply`], because a
+    /// command needs the state as of exactly this entry.
+    fn ends_batch(_commands: &[Bytes]) -> bool {
+        false
+    }
 
     /// Makes everything durable that was applied before the call, so that the log up to there can be purged. Called
     /// only on the apply thread. The returned future is awaited in an async task, so it must not block.

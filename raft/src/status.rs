@@ -51,4 +51,6 @@ pub struct Progress {
     pub applied_index: Option<u64>,
     /// The release that the member reported, if there was contact since this member started.
     pub release: Option<Release>,
+    /// A number that changes with each start of the member, if there was ever contact.
+    pub boot_id: Option<u64>,
 }

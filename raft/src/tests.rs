@@ -1,5 +1,6 @@
 //! Tests of the whole crate, with a small state machine that records the commands it applied.
 
+mod bounds;
 mod cluster;
 mod corrupt_disks;
 mod elections;
@@ -11,6 +12,7 @@ mod releases;
 mod restarts;
 mod snapshots;
 mod stale_disks;
+mod state_check;
 pub(crate) mod state_machine;
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -41,7 +43,7 @@ impl Disk {
     fn open(dir: &Path) -> Self {
         let options = Options::default();
         Self {
-            log: Engine::open(&dir.join("log"), KEYSPACES, &options).unwrap(),
+            log: Engine::journal(&dir.join("log"), KEYSPACES).unwrap(),
             state: Engine::open(&dir.join("state"), state_machine::KEYSPACES, &options).unwrap(),
             partial_snapshots: PartialSnapshots::default(),
         }

@@ -4,6 +4,7 @@
 //!   anything.
 //! - A member accepts no more requests if one disk write stalls for twice as long, so that clients fail over to
 //!   others.
+//! - Both also hold for an apply that hangs, after three times as long.
 //! - A leader completes a voter change that an earlier leader left unfinished.
 //! - A member that was removed stops.
 //! - A leader stops if its release is too new for the cluster's version.
@@ -16,15 +17,19 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Config, RaftError, fatal::Fatal, log::DiskStall, membership::MemberSet, membership_change::MembershipChanges,
-    types::LogId,
+    Config, RaftError, apply::ApplyStall, fatal::Fatal, log::DiskStall, membership::MemberSet,
+    membership_change::MembershipChanges, types::LogId,
 };
+
+/// Apply may take this many times as long as a write of the log, because one command can be much work.
+const APPLY_FACTOR: u32 = 3;
 
 /// Everything that the checks need.
 pub(crate) struct Watchdog {
     pub(crate) config: Config,
     pub(crate) changes: Arc<MembershipChanges>,
     pub(crate) stall: DiskStall,
+    pub(crate) apply_stall: ApplyStall,
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) fatal: Fatal,
 }
@@ -46,7 +51,7 @@ impl Watchdog {
                 tokio::time::sleep(self.config.election_timeout).await;
                 return self.fatal.report(RaftError::Removed);
             }
-            self.changes.member_state.set_stalled(self.stall.now() > self.config.election_timeout * 2);
+            self.changes.member_state.set_stalled(self.stalled_beyond(self.config.election_timeout * 2).is_some());
             let is_ready_leader = self.changes.leadership.borrow().is_ready_leader;
             if is_ready_leader {
                 if let Err(error) = self.changes.peers.known.check_release_as_leader() {
@@ -62,17 +67,19 @@ impl Watchdog {
         self.member_set.borrow_and_update().removed.contains(&self.config.member.0)
     }
 
+    /// What has made no progress for longer than `limit` allows, and for how long.
+    fn stalled_beyond(&self, limit: Duration) -> Option<(&'static str, Duration)> {
+        let log = ("the log's disk", self.stall.now(), limit);
+        let apply = ("applying the log", self.apply_stall.now(), limit * APPLY_FACTOR);
+        [log, apply].into_iter().find_map(|(what, stalled, limit)| (stalled > limit).then_some((what, stalled)))
+    }
+
     async fn transfer_if_stalled(&self) {
-        let stalled = self.stall.now();
-        if stalled < self.config.election_timeout {
-            return;
-        }
+        let Some((what, stalled)) = self.stalled_beyond(self.config.election_timeout) else { return };
         match self.changes.transfer_to_any_voter().await {
-            Ok(Some(to)) => {
-                warn!(%to, elapsed_ms = stalled.as_millis(), "the log's disk is too slow: transferred leadership");
-            }
+            Ok(Some(to)) => warn!(%to, elapsed_ms = stalled.as_millis(), "{what} is too slow: transferred leadership"),
             Ok(None) => {}
-            Err(error) => warn!(%error, "the log's disk is too slow, and leadership could not be transferred"),
+            Err(error) => warn!(%error, "{what} is too slow, and leadership could not be transferred"),
         }
     }
 

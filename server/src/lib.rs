@@ -211,10 +211,16 @@ pub enum ListenerKind {
     Metrics,
 }
 
-/// Runs a member until `stop`, or until its disk or a task fails that cannot be restarted.
+/// Runs a member until `stop`, or until its disk or a task fails that cannot be restarted. A state that is marked as
+/// damaged is repaired first. If [`needs_repair`] holds for the error, run this again in a new process.
 pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     // Opening a port may write a certificate into the data directory. A directory of another format must fail first.
     member::last_boot(&settings.member.data_dir)?;
+    // The ports stay closed meanwhile, so that clients and proxies go to other members.
+    let Some(repaired) = stop.run_until_cancelled(Box::pin(member::repair(&settings.member))).await else {
+        return Ok(());
+    };
+    repaired?;
     let has_mesh = settings.member.workload_ca_keys().exists();
     if !has_mesh {
         reject_mesh_flags(&settings)?;
@@ -274,7 +280,9 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
         failure = member.fatal() => Err(failure.into()),
     };
     // New connections are refused and streams are closed. Other requests are drained, as long as the store runs.
-    systemd::notify(NotifyState::Stopping);
+    if !outcome.as_ref().is_err_and(needs_repair) {
+        systemd::notify(NotifyState::Stopping);
+    }
     stop.cancel();
     member.close_streams();
     if timeout(DRAIN, listeners.shutdown()).await.is_err() {
@@ -282,6 +290,11 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     }
     let stopped = member.shutdown().await;
     outcome.and(stopped.map_err(Into::into))
+}
+
+/// Whether [`run`] has ended because the member's state is damaged, and the next one will repair it.
+pub fn needs_repair(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(member::ServerError::NeedsRepair(_)))
 }
 
 /// Rejects the flags that a store without a mesh would ignore.

@@ -34,8 +34,8 @@ const fn gate(name: &'static str, old_flag: &'static str, enabled: Enabled) -> G
     Gate { name, old_flag, enabled }
 }
 
-const NO_INITIAL_CHECK: &str = "InitialCorruptCheck: there is no corruption check at startup. Instead, all reads from disk are verified \
-     by checksums, and 'meshstore store endpoint hashkv --cluster' compares members";
+const NO_INITIAL_CHECK: &str = "InitialCorruptCheck: a start always verifies all checksums, but the members are compared \
+     only in the seconds after it, while this one serves";
 
 const GATES: &[Gate] = &[
     gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(NO_INITIAL_CHECK)),

@@ -61,8 +61,7 @@ pub(crate) struct MemberFlags {
     #[arg(long, value_name = "TIME", alias = "experimental-watch-progress-notify-interval",
         env = renamed_variable("watch-progress-notify-interval"), value_parser = duration::parse)]
     watch_progress_notify_interval: Option<Duration>,
-    /// Interval of the corruption check, in which the leader compares the hashes of all members; 0 for never [default:
-    /// 0]
+    /// Interval at which the leader compares the state of all members, apart from after each start [default: 1h]
     #[arg(long, value_name = "TIME", alias = "experimental-corrupt-check-time",
         env = renamed_variable("corrupt-check-time"), value_parser = duration::parse)]
     corrupt_check_time: Option<Duration>,
@@ -124,7 +123,10 @@ impl MemberFlags {
             snapshot_catchup_entries: self.snapshot_catchup_entries.unwrap_or(default.snapshot_catchup_entries),
             store,
             watch_progress_interval: self.progress_interval().unwrap_or(default.watch_progress_interval),
-            corrupt_check_interval: self.corrupt_check_time.filter(|interval| !interval.is_zero()),
+            corrupt_check_interval: self
+                .corrupt_check_time
+                .filter(|interval| !interval.is_zero())
+                .unwrap_or(default.corrupt_check_interval),
             ..default
         }
     }

@@ -125,20 +125,70 @@ pub struct ListMembersResponse {
     #[prost(uint64, tag = "3")]
     pub member_id: u64,
 }
+/// Who calls whom. An address may have passed to another member, and a removed member keeps its certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HashRequest {
-    /// The last revision to include.
-    #[prost(int64, tag = "1")]
-    pub revision: i64,
+pub struct CallHeader {
+    #[prost(uint64, tag = "1")]
+    pub cluster: u64,
+    #[prost(uint64, tag = "2")]
+    pub sender: u64,
+    #[prost(uint64, tag = "3")]
+    pub recipient: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HashResponse {
-    /// The same hash as etcd's HashKV.
-    #[prost(uint32, tag = "1")]
-    pub hash: u32,
-    /// The last compacted revision, as in etcd's HashKV.
-    #[prost(int64, tag = "2")]
-    pub compact_revision: i64,
+pub struct HashStateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<CallHeader>,
+    /// The log entry with the command.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashStateResponse {
+    #[prost(fixed64, tag = "1")]
+    pub hash: u64,
+    /// Where the next range of the state begins; empty after the last one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next: ::prost::bytes::Bytes,
+    /// How long the member has hashed.
+    #[prost(uint64, tag = "3")]
+    pub elapsed_us: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DoubtStateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<CallHeader>,
+    /// For the member's log and its alert.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// A majority agrees on another state, so the member repairs itself. Otherwise it only keeps its state to itself.
+    #[prost(bool, tag = "3")]
+    pub is_outvoted: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DoubtStateResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchStateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<CallHeader>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchStateResponse {
+    /// Only in the first message: the checkpoint's ID, and its files in the order in which they follow.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<StateFile>,
+    /// In all later messages: the next bytes of the first file that is incomplete.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateFile {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskSpaceRequest {}
@@ -819,11 +869,14 @@ pub mod peers_client {
                 .insert(GrpcMethod::new("meshstore.member.v1.Peers", "ListMembers"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns a hash of the member's keys and their history. The leader compares them.
-        pub async fn hash(
+        /// Returns the hash that a command of the log has made the member compute. The leader compares them.
+        pub async fn hash_state(
             &mut self,
-            request: impl tonic::IntoRequest<super::HashRequest>,
-        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::HashStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashStateResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -834,12 +887,63 @@ pub mod peers_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.member.v1.Peers/Hash",
+                "/meshstore.member.v1.Peers/HashState",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "Hash"));
+                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "HashState"));
             self.inner.unary(req, path, codec).await
+        }
+        /// Tells a member that its state differs from that of others. Only the leader calls it.
+        pub async fn doubt_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DoubtStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DoubtStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.member.v1.Peers/DoubtState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "DoubtState"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a checkpoint of the state, for a member that repairs itself. Only a leader whose state a majority has
+        /// confirmed serves it, and for one member at a time. Otherwise it returns UNAVAILABLE.
+        pub async fn fetch_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FetchStateResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.member.v1.Peers/FetchState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "FetchState"));
+            self.inner.server_streaming(req, path, codec).await
         }
         /// Returns whether the member's disk has space. A member that is low on disk asks the others.
         pub async fn disk_space(
@@ -938,11 +1042,34 @@ pub mod peers_server {
             tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         >;
-        /// Returns a hash of the member's keys and their history. The leader compares them.
-        async fn hash(
+        /// Returns the hash that a command of the log has made the member compute. The leader compares them.
+        async fn hash_state(
             &self,
-            request: tonic::Request<super::HashRequest>,
-        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status>;
+            request: tonic::Request<super::HashStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashStateResponse>,
+            tonic::Status,
+        >;
+        /// Tells a member that its state differs from that of others. Only the leader calls it.
+        async fn doubt_state(
+            &self,
+            request: tonic::Request<super::DoubtStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DoubtStateResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the FetchState method.
+        type FetchStateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FetchStateResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Returns a checkpoint of the state, for a member that repairs itself. Only a leader whose state a majority has
+        /// confirmed serves it, and for one member at a time. Otherwise it returns UNAVAILABLE.
+        async fn fetch_state(
+            &self,
+            request: tonic::Request<super::FetchStateRequest>,
+        ) -> std::result::Result<tonic::Response<Self::FetchStateStream>, tonic::Status>;
         /// Returns whether the member's disk has space. A member that is low on disk asks the others.
         async fn disk_space(
             &self,
@@ -1086,23 +1213,23 @@ pub mod peers_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.member.v1.Peers/Hash" => {
+                "/meshstore.member.v1.Peers/HashState" => {
                     #[allow(non_camel_case_types)]
-                    struct HashSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::HashRequest>
-                    for HashSvc<T> {
-                        type Response = super::HashResponse;
+                    struct HashStateSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::HashStateRequest>
+                    for HashStateSvc<T> {
+                        type Response = super::HashStateResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::HashRequest>,
+                            request: tonic::Request<super::HashStateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Peers>::hash(&inner, request).await
+                                <T as Peers>::hash_state(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1113,7 +1240,7 @@ pub mod peers_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = HashSvc(inner);
+                        let method = HashStateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1125,6 +1252,95 @@ pub mod peers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.member.v1.Peers/DoubtState" => {
+                    #[allow(non_camel_case_types)]
+                    struct DoubtStateSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::DoubtStateRequest>
+                    for DoubtStateSvc<T> {
+                        type Response = super::DoubtStateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DoubtStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::doubt_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DoubtStateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.member.v1.Peers/FetchState" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchStateSvc<T: Peers>(pub Arc<T>);
+                    impl<
+                        T: Peers,
+                    > tonic::server::ServerStreamingService<super::FetchStateRequest>
+                    for FetchStateSvc<T> {
+                        type Response = super::FetchStateResponse;
+                        type ResponseStream = T::FetchStateStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::fetch_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchStateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -1,4 +1,4 @@
-//! The most recent entries of the log, in memory.
+//! The most recent entries of the log in memory, and the sizes of all of them.
 
 use std::{
     collections::VecDeque,
@@ -62,12 +62,22 @@ pub(super) struct LogCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
+    /// For each index from `first` to `end`, both inclusive: the total size of the entries before it.
+    offsets: VecDeque<u64>,
 }
 
 impl LogCache {
     /// A cache for a log whose next entry has index `first`.
     pub(super) fn new(first: u64, bytes_max: usize) -> Self {
-        Self { first, end: first, written: first, entries: VecDeque::new(), bytes: 0, bytes_max }
+        Self {
+            first,
+            end: first,
+            written: first,
+            entries: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            offsets: VecDeque::from([0]),
+        }
     }
 
     /// Adds the next entry. The first entry of an empty log may have any index.
@@ -79,8 +89,10 @@ impl LogCache {
         if got != self.end {
             return Err(UnexpectedIndex { expected: self.end, got });
         }
+        let cost = cost(&entry);
+        self.offsets.push_back(self.offset(self.end) + cost as u64);
         self.end += 1;
-        self.bytes += cost(&entry);
+        self.bytes += cost;
         self.entries.push_back(entry);
         Ok(())
     }
@@ -106,6 +118,7 @@ impl LogCache {
                 self.bytes -= cost(&entry);
             }
         }
+        self.offsets.truncate(self.position(self.end) + 1);
         self.written = self.written.min(self.end);
     }
 
@@ -114,6 +127,7 @@ impl LogCache {
         while self.cached() <= upto && !self.entries.is_empty() {
             self.drop_first();
         }
+        self.offsets.drain(..self.position(upto + 1));
         self.first = self.first.max(upto + 1);
         self.end = self.end.max(self.first);
         self.written = self.written.max(self.first);
@@ -131,6 +145,26 @@ impl LogCache {
         }
         let entries = self.entries.range(offset(start.max(cached))..offset(end)).cloned().collect();
         (entries, missing)
+    }
+
+    /// The approximate size of the entries of `range` that the log has.
+    pub(super) fn bytes_of(&self, range: IndexRange) -> u64 {
+        self.offset(range.end).saturating_sub(self.offset(range.start))
+    }
+
+    /// The first index from which the entries before `end` have at most `bytes`.
+    pub(super) fn start_of_last(&self, bytes: u64, end: u64) -> u64 {
+        let least = self.offset(end).saturating_sub(bytes);
+        self.first + self.offsets.partition_point(|offset| *offset < least) as u64
+    }
+
+    fn offset(&self, index: u64) -> u64 {
+        self.offsets[self.position(index)]
+    }
+
+    /// Where `offsets` has this index, or the nearest one.
+    fn position(&self, index: u64) -> usize {
+        usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX).min(self.offsets.len() - 1)
     }
 
     /// The index of the first cached entry, or of the next entry if there is none.
@@ -170,6 +204,21 @@ mod tests {
         let (entries, missing) = cache.read(IndexRange::of(&range));
         let missing = if missing.is_empty() { (0, 0) } else { (missing.start, missing.end) };
         (entries.iter().map(|entry| entry.log_id.index).collect(), missing)
+    }
+
+    #[test]
+    fn sizes_cover_evicted_entries_and_follow_truncations_and_purges() {
+        let entries = |cache: &LogCache, range| cache.bytes_of(IndexRange::of(&range)) / ENTRY_BYTES as u64;
+        let mut cache = cache(10..20, 1);
+        cache.written(20);
+        assert_eq!([0..99, 12..15, 15..15].map(|range| entries(&cache, range)), [10, 3, 0]);
+        assert_eq!([0, 3, 99].map(|kept| cache.start_of_last(kept * ENTRY_BYTES as u64, 18)), [18, 15, 10]);
+        cache.truncate(18);
+        cache.purge(11);
+        assert_eq!([0..99, 0..13].map(|range| entries(&cache, range)), [6, 1]);
+        cache.purge(40);
+        cache.push(Entry { log_id: log_id(1, 41), payload: EntryPayload::Blank }).unwrap();
+        assert_eq!([0..41, 0..99].map(|range| entries(&cache, range)), [0, 1]);
     }
 
     #[test]

@@ -11,11 +11,14 @@ use openraft::{AsyncRuntime, EntryPayload, log_id::LogIdOptionExt, type_config::
 use rand::RngExt;
 use tracing::warn;
 
-use super::cache::{IndexRange, LogCache};
+use super::{
+    cache::{IndexRange, LogCache},
+    retention::StateProgress,
+};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
     boot_history::{BOOT_IDS_MAX, BootHistory, Disk, LastSeen},
-    codec::{self, BootIds, DecodeError, Identity, payload_bytes},
+    codec::{self, AppliedState, BootIds, DecodeError, Identity, payload_bytes},
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
 
@@ -34,6 +37,8 @@ const FORCED: &str = "forced";
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
+/// The key of the last [`AppliedState`] that was on stable storage.
+const DURABLE: &str = "durable";
 /// The key prefix of the [`LastSeen`] record of each other member. The member's id follows, big-endian.
 const KNOWN_BOOTS: &[u8] = b"life/";
 
@@ -51,6 +56,7 @@ pub(crate) struct RecoveredLog {
     /// The last membership in the log, if there is any.
     pub(super) membership: Option<StoredMembership>,
     pub(super) cache: LogCache,
+    pub(super) progress: StateProgress,
 }
 
 /// The result of reading the whole log.
@@ -76,7 +82,8 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     }
     let vote = meta(engine, VOTE, codec::decode_vote)?;
     let committed = meta(engine, COMMITTED, codec::decode_log_id)?;
-    let purged = meta(engine, PURGED, codec::decode_log_id)?;
+    let purged = purged(engine)?;
+    let durable = durable(engine)?.and_then(|state| state.applied);
     let LogScan { last, membership, cache } = scan(engine, purged, config.cache_bytes_max)?;
     if committed.as_ref() > last.as_ref() {
         let reason = format!(
@@ -94,7 +101,59 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     // The applied state counts too, because a crash can leave an installed snapshot that is ahead of the log.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
     let own = BootHistory { disk, boot_ids, log_end };
-    Ok(RecoveredLog { own, known, vote, committed, purged, last, membership, cache })
+    // A state that has lost what was durable is served only after the replay of those entries.
+    let committed = committed.max(durable.min(last));
+    let progress = StateProgress::new(applied.copied(), durable.is_some());
+    let mut recovered = RecoveredLog { own, known, vote, committed, purged, last, membership, cache, progress };
+    if let Some(applied) = applied.filter(|applied| Some(**applied) > last) {
+        restart_after(engine, config, applied, &mut recovered)?;
+    }
+    Ok(recovered)
+}
+
+/// Makes the log begin after a state that came from another member, and is ahead of it. Each entry is either in that
+/// state, or is of an earlier term and was never committed.
+fn restart_after(
+    engine: &Engine,
+    config: &Config,
+    applied: &LogId,
+    recovered: &mut RecoveredLog,
+) -> Result<(), RaftError> {
+    let mut batch = Batch::new();
+    truncate(&mut batch, 0);
+    purge(&mut batch, applied);
+    let term = applied.leader_id.term;
+    if recovered.vote.is_none_or(|vote| vote.leader_id.term < term) {
+        // A member's term is never behind its log. That term has had its leader, so a vote in it decides nothing.
+        let vote = Vote::new(term, config.member.0);
+        put_vote(&mut batch, &vote);
+        recovered.vote = Some(vote);
+    }
+    engine.write(batch, Durability::Synced)?;
+    recovered.purged = Some(*applied);
+    recovered.last = Some(*applied);
+    recovered.membership = None;
+    recovered.cache = LogCache::new(applied.index + 1, config.cache_bytes_max);
+    Ok(())
+}
+
+/// The last entry that was purged.
+pub(super) fn purged(engine: &Engine) -> Result<Option<LogId>, RaftError> {
+    meta(engine, PURGED, codec::decode_log_id)
+}
+
+/// The last state that was recorded as durable.
+pub(super) fn durable(engine: &Engine) -> Result<Option<AppliedState>, RaftError> {
+    meta(engine, DURABLE, codec::decode_applied_state)
+}
+
+pub(super) fn has_entry(engine: &Engine, index: u64) -> Result<bool, RaftError> {
+    Ok(engine.get(ENTRIES, &key(index))?.is_some())
+}
+
+/// Reads and checks all entries, and returns the last membership among them.
+pub(super) fn last_membership(engine: &Engine) -> Result<Option<StoredMembership>, RaftError> {
+    Ok(scan(engine, purged(engine)?, 0)?.membership)
 }
 
 /// Checks that the log belongs to this member, or claims a new one. Increments the boot count, and returns the
@@ -271,6 +330,10 @@ pub(super) fn put_vote(batch: &mut Batch, vote: &Vote) {
 
 pub(super) fn put_committed(batch: &mut Batch, committed: &LogId) {
     batch.put(META, COMMITTED.as_bytes(), codec::encode_log_id(committed));
+}
+
+pub(super) fn put_durable(batch: &mut Batch, state: &AppliedState) {
+    batch.put(META, DURABLE.as_bytes(), codec::encode_applied_state(state));
 }
 
 pub(super) fn put_last_seen(batch: &mut Batch, member: u64, known: &LastSeen) {

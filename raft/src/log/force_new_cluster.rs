@@ -13,10 +13,7 @@ use engine::{Batch, Durability, Engine};
 use openraft::{EntryPayload, log_id::LogIdOptionExt};
 use tracing::{info, warn};
 
-use super::{
-    cache::LogCache,
-    disk::{self, RecoveredLog},
-};
+use super::disk::{self, RecoveredLog};
 use crate::{
     Config, MemberId, Node, RaftError,
     codec::AppliedState,
@@ -45,7 +42,6 @@ pub(crate) fn force_new_cluster(
             if was_forced {
                 return Err(rejected(ALREADY_FORCED));
             }
-            close_log_gap(&mut batch, config, applied_state, recovered)?;
             remove_others(&mut batch, member, local_node, recovered)?;
             engine.write(batch, Durability::Synced)?;
             log_removed(member, &before, applied_state, recovered);
@@ -77,24 +73,6 @@ fn latest(recovered: &RecoveredLog, applied_state: &AppliedState) -> StoredMembe
 
 fn is_single_member(membership: &StoredMembership, member: MemberId) -> bool {
     membership.nodes().all(|(id, _)| *id == member.0) && membership.voter_ids().eq([member.0])
-}
-
-/// Makes the log start after the applied state. A crash can leave an installed snapshot that is ahead of the log.
-fn close_log_gap(
-    batch: &mut Batch,
-    config: &Config,
-    applied_state: &AppliedState,
-    recovered: &mut RecoveredLog,
-) -> Result<(), RaftError> {
-    let Some(applied) = applied_state.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
-    if recovered.last.next_index() > applied.index {
-        let reason = format!("it is of an older term than what is applied, which ends at entry {}", applied.index);
-        return Err(disk::corrupt("log", reason));
-    }
-    disk::purge(batch, &applied);
-    (recovered.purged, recovered.last) = (Some(applied), Some(applied));
-    recovered.cache = LogCache::new(applied.index + 1, config.cache_bytes_max);
-    Ok(())
 }
 
 /// Appends a single-member configuration, as the leader of a new term.
@@ -273,8 +251,8 @@ mod tests {
 
         let engine = Engine::in_memory(KEYSPACES);
         write(&engine, &[changed(1, 0, membership(&[&[1]], &[1])), tests::entry(1, 1)], &Vote::new(1, 2));
-        let conflicting = started(&engine, &forced(), &applied(log_id(2, 1), members));
-        assert!(matches!(conflicting, Err(RaftError::Corrupt { .. })), "{conflicting:?}");
+        let (entries, ..) = started(&engine, &forced(), &applied(log_id(2, 1), members)).unwrap();
+        assert_eq!(entries.iter().map(|entry| entry.log_id).collect::<Vec<_>>(), [log_id(3, 2)], "a conflict is gone");
     }
 
     #[test]

@@ -68,12 +68,18 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, Guard> for Builder {
     async fn build(&self) -> Result<(Guard, LogStore, ApplyHandle), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let fatal = Fatal::new();
-        let engine = Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap();
+        let engine = Engine::journal(dir.path(), KEYSPACES).unwrap();
         let (store, closed) = open(engine, fatal.clone());
         let machine = TestStateMachine::new(Engine::in_memory(state_machine::KEYSPACES));
         let pending = Arc::new(PendingProposals::new(1, 1));
-        let (apply_handle, applier, _) =
-            apply::new_apply_thread(machine, AppliedState::default(), pending, &config(), fatal);
+        let (apply_handle, applier, _) = apply::new_apply_thread(
+            machine,
+            AppliedState::default(),
+            pending,
+            &config(),
+            store.retention(&config()),
+            fatal,
+        );
         on_a_thread(applier.run(WorkLoop::default()));
         Ok(((dir, closed), store, apply_handle))
     }
@@ -143,7 +149,7 @@ openraft_suite!(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_whole_log_is_recovered_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let start = || open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
+    let start = || open(Engine::journal(dir.path(), KEYSPACES).unwrap(), Fatal::new());
     let (mut store, closed) = start();
     store.save_vote(&Vote::new_committed(2, 1)).await.unwrap();
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
@@ -172,8 +178,7 @@ async fn the_whole_log_is_recovered_after_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut store, closed) =
-        open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
+    let (mut store, closed) = open(Engine::journal(dir.path(), KEYSPACES).unwrap(), Fatal::new());
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
     store.purge(log_id(1, 9)).await.unwrap();
     let mut reader = store.get_log_reader().await;

@@ -19,6 +19,7 @@ use super::{SharedLog, disk};
 use crate::{
     RaftError,
     boot_history::LastSeen,
+    codec::AppliedState,
     threads::WorkLoop,
     types::{Entry, LogId, Types, Vote},
 };
@@ -44,6 +45,10 @@ pub(super) enum Change {
     Purge {
         upto: LogId,
     },
+    /// Records that this state is on stable storage.
+    Durable(Box<AppliedState>),
+    /// Saves only the commit index, as every write does.
+    Committed,
     /// Saves what is known of a member.
     LastSeen {
         member: u64,
@@ -88,6 +93,9 @@ impl Writer {
         while let Some(first) = work.next(&mut self.operations).await {
             let mut group = self.group_queued(first);
             self.add_committed(&mut group.batch);
+            if group.batch.is_empty() && group.completions.is_empty() {
+                continue;
+            }
             let started = Instant::now();
             *self.shared.writing_since.lock() = Some(started);
             if Bug::AckBeforeSync.is_injected() {
@@ -114,8 +122,8 @@ impl Writer {
         }
     }
 
-    /// Adds the commit index to a batch that is written anyway. The stored index only saves work after a restart, and
-    /// never points beyond the entries on disk.
+    /// Adds the commit index to a batch that is written anyway. A restart replays the log up to that index before it
+    /// serves. The index never points beyond the entries on disk.
     fn add_committed(&mut self, batch: &mut Batch) {
         let committed = {
             let state = self.shared.state.lock();
@@ -176,6 +184,8 @@ impl WriteGroup {
                         self.end = self.end.map(|end| end.min(from));
                     }
                     Change::Purge { upto } => disk::purge(&mut self.batch, &upto),
+                    Change::Durable(state) => disk::put_durable(&mut self.batch, &state),
+                    Change::Committed => {}
                     Change::LastSeen { member, known } => disk::put_last_seen(&mut self.batch, member, &known),
                     Change::LostData { reason } => disk::put_lost_data(&mut self.batch, &reason),
                 }

@@ -54,9 +54,16 @@ pub(super) async fn prepare<M: StateMachine>(
     let (machine, applied_state, recovered) = recover(&config, log.clone(), machine).await?;
     let pending = Arc::new(PendingProposals::new(config.member.0, recovered.own.boot_id()));
     let boot_records = (recovered.own.clone(), recovered.known.clone());
-    let (apply_handle, apply_thread, progress) =
-        apply::new_apply_thread(machine, applied_state, Arc::clone(&pending), &config, fatal.clone());
     let (store, writer, closed) = LogStore::new(log, recovered, config.append_bytes_max, fatal.clone());
+    let retention = store.retention(&config);
+    let (apply_handle, apply_thread, progress) = apply::new_apply_thread(
+        machine,
+        applied_state,
+        Arc::clone(&pending),
+        &config,
+        retention.clone(),
+        fatal.clone(),
+    );
     let releases = Releases::new(config.release, progress.version.clone());
     let known_peers = {
         let ids = (config.cluster, config.member);
@@ -64,7 +71,7 @@ pub(super) async fn prepare<M: StateMachine>(
         Arc::new(KnownPeers::new(ids, boot_records, releases, store.peer_store(), member_set, fatal.clone()))
     };
     let transport = (dialer, execution_mode);
-    let peers = Arc::new(Peers::new(known_peers, config.clone(), transport));
+    let peers = Arc::new(Peers::new(known_peers, config.clone(), retention, transport));
     let stall = store.stall();
     let last_vote = store.last_vote();
     let log_fsync_durations = store.fsync_durations();

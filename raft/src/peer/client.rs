@@ -23,7 +23,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, timeout},
 };
-use tonic::{Code, Response, Status, Streaming, transport::Channel};
+use tonic::{Code, Request, Response, Status, Streaming, transport::Channel};
 
 use super::{
     KnownPeers, ReplicationStalls,
@@ -32,6 +32,7 @@ use super::{
 };
 use crate::{
     Config, ConnectionClass, Dialer, MemberId, MembershipChangeError, Node, ReadError, codec,
+    log::Retention,
     types::{Proposal, ServerMetrics, Types},
 };
 
@@ -48,6 +49,7 @@ pub(crate) struct Peers {
     pub(crate) known: Arc<KnownPeers>,
     pub(crate) config: Config,
     pub(crate) stalls: ReplicationStalls,
+    pub(crate) retention: Retention,
     /// Where snapshots are read and written.
     pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
@@ -101,6 +103,7 @@ impl Peers {
     pub(crate) fn new(
         known_peers: Arc<KnownPeers>,
         config: Config,
+        retention: Retention,
         (dialer, execution_mode): (Arc<dyn Dialer>, ExecutionMode),
     ) -> Self {
         let stalls = ReplicationStalls::new(config.election_timeout);
@@ -108,6 +111,7 @@ impl Peers {
             known: known_peers,
             config,
             stalls,
+            retention,
             execution_mode,
             dialer,
             channels: Mutex::default(),
@@ -328,7 +332,7 @@ impl Peers {
         let (proposals, queue) = mpsc::channel(entries_max + 1);
         let opening = pb::ForwardRequest { header: Some(self.header(leader.0)), term, ..pb::ForwardRequest::default() };
         let opened = Instant::now();
-        let call = client.forward(opened_by(opening, queue));
+        let call = client.forward(with_progress(opened_by(opening, queue)));
         let outcomes = self.await_response(leader.0, self.config.election_timeout, call).await?;
         Ok(ProposalStream { term, opened, proposals, outcomes })
     }
@@ -345,6 +349,7 @@ impl ProposalStream {
     /// The next outcome and the entry's sequence number. `None` when the stream is broken.
     pub(crate) async fn next(&mut self) -> Option<(u64, pb::ForwardOutcome)> {
         let response = self.outcomes.message().await.ok()??;
+        // A progress report has the outcome `Unknown`, which needs no action.
         Some((response.sequence, response.outcome()))
     }
 }
@@ -362,6 +367,16 @@ async fn next_index(responses: &mut Streaming<pb::ReadIndexResponse>) -> Result<
 
 fn stream_ended() -> Status {
     Status::unavailable("the stream has ended")
+}
+
+/// The metadata by which a caller asks for progress reports. A member of 0.5 would take one for an invalid response.
+pub(crate) const PROGRESS_KEY: &str = "meshstore-progress";
+
+/// A request whose responder sends an empty message whenever a part of a long message has arrived.
+pub(super) fn with_progress<T>(messages: T) -> Request<T> {
+    let mut request = Request::new(messages);
+    request.metadata_mut().insert(PROGRESS_KEY, tonic::metadata::MetadataValue::from_static("1"));
+    request
 }
 
 /// The request that opens a stream, followed by those in `queue`.

@@ -130,6 +130,11 @@ impl KnownPeers {
         Ok(sender)
     }
 
+    /// The last recorded boot ID of a member.
+    pub(crate) fn boot_id(&self, member: u64) -> Option<u64> {
+        self.known.lock().get(&member).map(|record| record.known.boot_id)
+    }
+
     /// The recorded boot ID of the caller, if the caller's header shows a later boot. Otherwise `None`.
     pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
@@ -314,9 +319,11 @@ impl KnownPeers {
         }
     }
 
-    /// Checks on the leader that this member's release may run at the cluster's version.
+    /// Checks on the leader that this member's release may run at the cluster's version. A single member may skip
+    /// releases, because it reads the data of all of them, and talks to no other.
     pub(crate) fn check_release_as_leader(&self) -> Result<(), RaftError> {
-        self.releases.version().map_or(Ok(()), |version| self.releases.check(version))
+        let has_peers = self.member_set.borrow().membership.nodes().any(|(member, _)| *member != self.member);
+        self.releases.version().filter(|_| has_peers).map_or(Ok(()), |version| self.releases.check(version))
     }
 
     /// Stops this member because its release is older than the cluster's version.

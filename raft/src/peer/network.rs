@@ -2,6 +2,8 @@
 //!
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
 //! - If a member does not respond for two election timeouts, it is considered unreachable, and a new stream is opened.
+//!   Its progress reports count as responses, so a slow link has as long as it needs.
+//! - A stream is ended when its member has fallen too far behind. openraft then purges the log, and sends a snapshot.
 //! - A member that lost entries which it had acknowledged to the leader of this term is also considered unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
 
@@ -28,7 +30,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::{CallError, Peers, invalid},
+    client::{CallError, Peers, invalid, with_progress},
     snapshot_sender::SnapshotSender,
     wire,
 };
@@ -194,7 +196,7 @@ impl MemberConnection {
         let requests = futures_util::stream::once(async { opening }).chain(requests);
         let outcomes = self
             .peers
-            .await_response(self.target, deadline, client.append(requests))
+            .await_response(self.target, deadline, client.append(with_progress(requests)))
             .await
             .map_err(|error| rpc_error(&error))?;
         // The index after the last entry that the member has. `None` until it has responded.
@@ -204,6 +206,7 @@ impl MemberConnection {
             let guard = guard?;
             let next = loop {
                 match tokio::time::timeout(deadline * 2, outcomes.message()).await {
+                    Ok(Ok(Some(progress))) if progress == proto::peer::AppendResponse::default() => {}
                     Ok(next) => break next,
                     Err(_) if matched.is_some_and(|matched| sent.load(Ordering::Relaxed) <= matched) => {}
                     Err(_) => {
@@ -334,7 +337,13 @@ impl MemberConnection {
         let outcomes = self.stream(tracked).await?;
         let checked = outcomes.map(move |outcome| {
             let request_state = *request_state.lock();
-            self.check_outcome(&request_state, outcome?)
+            match self.check_outcome(&request_state, outcome?)? {
+                Ok(matched) if self.peers.retention.is_too_far_behind(matched) => {
+                    let reason = "it is too far behind for the log".to_owned();
+                    Err(rpc_error(&CallError::Unreachable { member: MemberId(self.target), reason }))
+                }
+                result => Ok(result),
+            }
         });
         Ok(checked.boxed())
     }

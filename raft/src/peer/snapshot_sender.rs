@@ -12,11 +12,11 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
 };
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 use tracing::info;
 
 use super::{
-    client::{CallError, Peers, invalid},
+    client::{CallError, Peers, invalid, with_progress},
     wire,
 };
 use crate::{
@@ -93,7 +93,8 @@ async fn transfer(
             step.map(|step| (pb::InstallSnapshotRequest { step: Some(step) }, (None, queue)))
         });
     let deadline = peers.config.election_timeout * 2;
-    let mut responses = peers.await_response(member, deadline, client.install_snapshot(requests_out)).await?;
+    let mut responses =
+        peers.await_response(member, deadline, client.install_snapshot(with_progress(requests_out))).await?;
     let Some(install_snapshot_response::Step::Progress(progress)) =
         next(peers, member, deadline, &mut responses).await?
     else {
@@ -108,7 +109,7 @@ async fn transfer(
             sent?;
             None
         }
-        early = responses.message() => Some(early),
+        early = interruption(&mut responses) => Some(early),
     };
     if let Some(early) = early {
         let reason =
@@ -130,17 +131,27 @@ async fn transfer(
 /// Longest time for a receiver to install a snapshot.
 const INSTALL_MAX: Duration = Duration::from_mins(10);
 
+/// The next step of the receiver. Each of its progress reports renews the deadline.
 async fn next(
     peers: &Peers,
     member: u64,
     deadline: Duration,
     responses: &mut Streaming<pb::InstallSnapshotResponse>,
 ) -> Result<Option<install_snapshot_response::Step>, CallError> {
-    match tokio::time::timeout(deadline, responses.message()).await {
-        Ok(Ok(response)) => Ok(response.and_then(|response| response.step)),
-        Ok(Err(status)) => Err(peers.call_error(member, &status)),
-        Err(_) => Err(CallError::Timeout { member: MemberId(member), deadline }),
+    loop {
+        match tokio::time::timeout(deadline, responses.message()).await {
+            Ok(Ok(Some(pb::InstallSnapshotResponse { step: None }))) => {}
+            Ok(Ok(response)) => return Ok(response.and_then(|response| response.step)),
+            Ok(Err(status)) => return Err(peers.call_error(member, &status)),
+            Err(_) => return Err(CallError::Timeout { member: MemberId(member), deadline }),
+        }
     }
+}
+
+/// Waits until the receiver sends anything but a progress report. Cancel-safe.
+async fn interruption(responses: &mut Streaming<pb::InstallSnapshotResponse>) -> Result<(), Status> {
+    while responses.message().await?.is_some_and(|response| response.step.is_none()) {}
+    Ok(())
 }
 
 /// Sends the chunks of a snapshot, after the receiver has answered the offer.

@@ -212,7 +212,7 @@ impl Dialer for TestDialer {
         let from = self.config.member.0;
         let url = node.peer_urls.concat();
         let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, url.clone(), class));
-        let endpoint = crate::tune_endpoint(Endpoint::from_static("http://member"), &self.config);
+        let endpoint = crate::tune_endpoint(Endpoint::from_static("http://member"), &self.config, class);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 }

@@ -103,6 +103,9 @@ impl StateMachine for TestStateMachine {
     ) -> Result<Vec<Vec<Response>>, StateMachineError> {
         if entries.iter().any(|entry| !entry.commands.is_empty()) {
             self.wait_at_gate();
+            while self.partial_snapshots.is_hung.load(Ordering::Relaxed) {
+                std::thread::sleep(std::time::Duration::from_millis(10));
+            }
         }
         let mut batch = Batch::new();
         let mut responses = Vec::new();
@@ -199,6 +202,8 @@ pub(crate) struct PartialSnapshots {
     by_id: Arc<Mutex<BTreeMap<String, ReceivedSnapshotParts>>>,
     /// Total bytes received.
     pub(crate) written: Arc<AtomicU64>,
+    /// While this is set, the disk hangs, and so does the apply of any command.
+    pub(crate) is_hung: Arc<std::sync::atomic::AtomicBool>,
 }
 
 type ReceivedSnapshotParts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;

@@ -8,7 +8,7 @@ use std::{
     time::SystemTime,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ca::CaKeys;
 use client::{Password, Snapshot, membership::IssuingCa};
@@ -58,13 +58,14 @@ impl Header {
 }
 
 /// Writes a backup into an empty file, syncs it, and verifies it. `log_n`: the cost of scrypt, such as
-/// [`LOG_N`](super::LOG_N).
+/// [`LOG_N`](super::LOG_N). `bytes_max`: the space that the file may take.
 pub async fn save(
     file: &File,
     header: Header,
     mut snapshot: Snapshot,
     passphrase: Password,
     log_n: u8,
+    bytes_max: u64,
 ) -> anyhow::Result<()> {
     let file = file.try_clone()?;
     let (chunks, mut received) = mpsc::channel::<bytes::Bytes>(4);
@@ -81,9 +82,18 @@ pub async fn save(
         decrypt(&file, "the new backup", &passphrase, &mut io::sink()).map(drop)
     });
     // If the writer has failed, its result says why.
-    while let Some(chunk) = snapshot.next().await?
-        && chunks.send(chunk).await.is_ok()
-    {}
+    while let Some(chunk) = snapshot.next().await? {
+        let bytes = snapshot.remaining_bytes();
+        ensure!(
+            bytes <= bytes_max,
+            "the backup needs {} MiB, since it is not compressed, but the disk has only {} MiB for it",
+            bytes >> 20,
+            bytes_max >> 20
+        );
+        if chunks.send(chunk).await.is_err() {
+            break;
+        }
+    }
     drop(chunks);
     written.await?
 }

@@ -117,7 +117,9 @@ impl Backups {
         // ones.
         let header = Header::new(&trust_domain, &self.ca_keys().await?);
         let file = tempfile::tempfile_in(&self.member.data_dir)?;
-        save(&file, header, self.store.snapshot().await?, passphrase, LOG_N).await?;
+        // The store goes on writing meanwhile, and would raise the alarm NOSPACE once only the reserve is left.
+        let bytes_max = member::free_bytes(&self.member.data_dir)? / 4 * 3;
+        save(&file, header, self.store.snapshot().await?, passphrase, LOG_N, bytes_max).await?;
         bucket.upload(&name, file).await?;
         info!(url = %format_args!("{url}/{name}"), "saved a backup");
         self.trust_bundle = later_changes;

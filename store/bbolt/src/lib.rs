@@ -24,7 +24,7 @@ mod writer;
 pub use check::{Summary, check};
 pub use error::Error;
 pub use reader::{Bucket, Content, Database, Entries, Entry, Source};
-pub use writer::{BucketWriter, Writer};
+pub use writer::{BucketWriter, Layout, Writer};
 
 #[cfg(test)]
 mod tests;

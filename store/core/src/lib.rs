@@ -32,6 +32,7 @@ mod pinned_revision;
 mod pins;
 mod raised_alarms;
 mod read_cost;
+mod replicated_rows;
 mod response;
 mod revision_reader;
 mod row_cache;
@@ -65,6 +66,7 @@ pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
 pub use physical_compaction::{PhysicalCompaction, PhysicalCompactor};
 pub use read_cost::ReadCost;
+pub use replicated_rows::visit_replicated_rows;
 pub use response::{
     AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,

@@ -1,8 +1,7 @@
 //! Creates, locks and syncs directories.
 
 use std::{
-    fs::{DirBuilder, File, TryLockError},
-    os::unix::fs::DirBuilderExt,
+    fs::{File, TryLockError},
     path::Path,
 };
 
@@ -23,14 +22,10 @@ pub(crate) fn lock_dir(dir: &Path) -> Result<File, EngineError> {
 
 /// Creates a directory that only its owner can access, if it does not exist, and syncs its parent.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), EngineError> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error(dir))?;
-    dir.parent().map_or(Ok(()), sync_dir)
+    durable::create_dir(dir, durable::PRIVATE_DIR).map_err(io_error(dir))
 }
 
 /// Syncs a directory, so that its entries survive power loss.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), EngineError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))
+    durable::sync_dir(dir).map_err(io_error(dir))
 }

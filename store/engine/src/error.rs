@@ -11,12 +11,14 @@ use crate::Keyspace;
 
 /// Part of RocksDB's error message for a full disk.
 const NO_SPACE: &str = "No space left on device";
+/// Part of its message for a missing file.
+const NO_FILE: &str = "No such file or directory";
 
 /// Why an engine operation failed. After a failed write or sync the member must stop, because the disk's content is
 /// unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// Data on the disk is corrupt. Nothing was repaired or skipped. The message names the file.
+    /// Data on the disk is corrupt, or a file is missing. Nothing was repaired or skipped. The message names the file.
     #[error("data is corrupt: {0}")]
     Corrupt(String),
     /// The disk is full.
@@ -42,6 +44,9 @@ pub enum EngineError {
     /// The keyspace was not named when the engine was opened. This is a bug.
     #[error("keyspace {:?} was not opened", .0.name())]
     UnknownKeyspace(Keyspace),
+    /// The database has a keyspace that this release does not know.
+    #[error("unknown keyspace {0:?}: the data comes from a newer version")]
+    NewerKeyspace(String),
     /// A received checkpoint is incomplete or corrupt.
     #[error("invalid checkpoint, file {file:?}: {what}")]
     Checkpoint {
@@ -69,6 +74,7 @@ pub(crate) fn rocksdb_error(error: rocksdb::Error) -> EngineError {
     let text = error.into_string();
     match kind {
         _ if text.contains(NO_SPACE) => EngineError::Full(text),
+        _ if text.contains(NO_FILE) => EngineError::Corrupt(text),
         ErrorKind::Corruption => EngineError::Corrupt(text),
         _ => EngineError::Storage(text),
     }

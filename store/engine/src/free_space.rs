@@ -11,7 +11,10 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 const RESERVE_DIVISOR: u64 = 10;
 
 /// Bytes that may be written to the disk of `dir` before only the reserve is left.
-pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+///
+/// # Errors
+/// The system's error.
+pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(dir)?;
     let free = disk.f_bavail * disk.f_frsize;
     let size = disk.f_blocks * disk.f_frsize;

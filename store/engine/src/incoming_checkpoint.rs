@@ -6,6 +6,7 @@
 //! - Receiving does not touch the current engine.
 //! - Received bytes survive a restart, so that the sender can resume. If a power loss corrupts them, the checksums
 //!   detect it at the end, and only the corrupt file is sent again.
+//! - It never takes the disk's reserve.
 //! - File names come from another member: only plain names are accepted.
 
 use std::{
@@ -25,6 +26,7 @@ use crate::{
     checkpoint::{CHECKSUMS, checksum_line, file_checksum},
     directory::sync_dir,
     error::io_error,
+    free_bytes,
     rocks::Rocks,
 };
 
@@ -34,7 +36,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// A checkpoint that is being received. Dropping it keeps the received bytes.
 #[derive(Debug)]
 pub struct IncomingCheckpoint {
-    pub(crate) target: CheckpointTarget,
+    target: CheckpointTarget,
     keyspaces: Arc<[Keyspace]>,
     options: Options,
     is_verified: bool,
@@ -73,7 +75,7 @@ impl IncomingCheckpoint {
     /// Writes bytes of a file at `offset`, which is at most [`Self::received_bytes`]. Blocks on the disk.
     ///
     /// # Errors
-    /// [`EngineError::Checkpoint`] if the name or the offset is invalid; I/O errors.
+    /// [`EngineError::Checkpoint`] if the name or the offset is invalid; [`EngineError::Full`]; I/O errors.
     pub fn write(&mut self, file: &CheckpointFile, offset: u64, data: &[u8]) -> Result<(), EngineError> {
         self.is_verified = false;
         if !is_valid_name(&file.name) {
@@ -85,6 +87,12 @@ impl IncomingCheckpoint {
         }
         match &self.target {
             CheckpointTarget::Directory(dir) => {
+                if free_bytes(dir).map_err(io_error(dir))? < data.len() as u64 {
+                    return Err(EngineError::Full(format!(
+                        "only the reserve is left for the snapshot in {}",
+                        dir.display()
+                    )));
+                }
                 let path = dir.join(&file.name);
                 write_file(&path, offset, data, offset == 0).map_err(io_error(&path))
             }
@@ -131,13 +139,13 @@ impl IncomingCheckpoint {
         }
         if let CheckpointTarget::Directory(dir) = &self.target {
             sync_files(dir, files)?;
-            if let Err(error) = Rocks::verify(dir, &self.keyspaces, &self.options) {
+            if let Err(error) = Rocks::open_verified(dir, &self.keyspaces, &self.options) {
                 files.iter().filter(|file| file.name != CHECKSUMS).try_for_each(|file| self.delete(file))?;
                 // The sender's disk is corrupt, not this member's.
-                return Err(if let EngineError::Corrupt(what) = error {
-                    EngineError::checkpoint("", what)
-                } else {
-                    error
+                return Err(match error {
+                    EngineError::Corrupt(what) => EngineError::checkpoint("", what),
+                    newer @ EngineError::NewerKeyspace(_) => EngineError::checkpoint("", newer.to_string()),
+                    other => other,
                 });
             }
         }
@@ -145,9 +153,11 @@ impl IncomingCheckpoint {
         Ok(())
     }
 
-    /// Whether [`IncomingCheckpoint::finish`] verified the checkpoint.
-    pub(crate) fn is_verified(&self) -> bool {
+    /// Where the files are. Fails unless [`IncomingCheckpoint::finish`] has verified them.
+    pub(crate) fn verified_target(&self) -> Result<&CheckpointTarget, EngineError> {
         self.is_verified
+            .then_some(&self.target)
+            .ok_or_else(|| EngineError::checkpoint("", "the checkpoint was not verified"))
     }
 
     fn read(&self, file: &CheckpointFile) -> Result<Bytes, EngineError> {
@@ -198,7 +208,11 @@ fn sync_files(dir: &Path, files: &[CheckpointFile]) -> Result<(), EngineError> {
         let is_checkpoint_file =
             |file: &CheckpointFile| file.name != CHECKSUMS && path.file_name().is_some_and(|name| *name == *file.name);
         if files.iter().any(is_checkpoint_file) {
-            File::open(&path).and_then(|file| file.sync_all()).map_err(io_error(&path))?;
+            if let Err(error) = File::open(&path).and_then(|file| file.sync_all()) {
+                // The page cache keeps what the disk has not taken, so a second attempt would verify and sync it.
+                fs::remove_file(&path).map_err(io_error(&path))?;
+                return Err(io_error(&path)(error));
+            }
         } else if path.file_name().is_some_and(|name| name != CHECKSUMS) {
             fs::remove_file(&path).map_err(io_error(&path))?;
         }

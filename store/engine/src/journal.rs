@@ -8,7 +8,9 @@
 //! - The oldest segment is deleted once few of its bytes are live. Its live rows are first copied to the end of the
 //!   journal.
 //! - After a failed write, all later writes fail: only a restart can show what the disk holds.
+//! - Opening a journal changes none of its files. The first write removes what a crash has left.
 
+mod end_mark;
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -25,11 +27,13 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use tracing::warn;
 
 use self::{
+    end_mark::EndMark,
     frame::{Frame, Row},
     remover::SegmentRemover,
-    segment::{FrameReader, ReadError, Segment},
+    segment::{ReadError, Segment, Tail},
 };
 use crate::{
     Batch, EngineError, Keyspace,
@@ -38,8 +42,8 @@ use crate::{
     rocks::ROCKSDB_FILE,
 };
 
-/// A new segment is started once the current one has this many bytes.
-const SEGMENT_BYTES: u64 = 64 << 20;
+/// A new segment is started once the current one has this many bytes. Space is freed only by whole segments.
+const SEGMENT_BYTES: u64 = 16 << 20;
 /// Zeros that are preallocated after a frame.
 const PREALLOCATED_BYTES: usize = 1 << 20;
 /// The oldest segment is deleted once it has at most this many live bytes.
@@ -178,12 +182,16 @@ struct Writer {
     at: u64,
     sequence: u64,
     buffer: Vec<u8>,
+    /// The end of the last segment, until the first write has restored it.
+    tail: Option<Tail>,
+    /// Opened by the first write.
+    end_mark: Option<EndMark>,
     has_failed: bool,
     remover: SegmentRemover,
 }
 
 impl Writer {
-    /// Reads all segments, fills the index `keyspaces`, and truncates a torn last write.
+    /// Reads all segments, and fills the index `keyspaces`.
     fn recover(dir: &Path, segment_bytes: u64, keyspaces: &mut Keyspaces) -> Result<Self, EngineError> {
         let mut writer = Self {
             dir: dir.to_owned(),
@@ -192,6 +200,8 @@ impl Writer {
             at: 0,
             sequence: 1,
             buffer: Vec::new(),
+            tail: None,
+            end_mark: None,
             has_failed: false,
             remover: SegmentRemover::start(dir)?,
         };
@@ -207,17 +217,28 @@ impl Writer {
             }
             let segment = Arc::new(segment);
             writer.sequence = segment.first();
-            writer.segments.push_back(SegmentUsage { segment: Arc::clone(&segment), live: 0, file_bytes: 0 });
+            writer.segments.push_back(SegmentUsage {
+                segment: Arc::clone(&segment),
+                live: 0,
+                file_bytes: frames.len(),
+            });
             while let Some(frame) = frames.next(writer.sequence)? {
                 writer.replay(&segment, &frame, keyspaces)?;
                 writer.sequence += 1;
             }
             writer.at = frames.at();
-            let is_last = position + 1 == numbers.len();
-            let file_bytes = writer.truncate(&segment, &frames, is_last)?;
-            if let Some(usage) = writer.segments.back_mut() {
-                usage.file_bytes = file_bytes;
+            if position + 1 == numbers.len() {
+                writer.tail = Some(frames.tail(writer.sequence)?);
             }
+        }
+        let synced = EndMark::read(dir);
+        if synced >= writer.sequence {
+            let last = writer.segments.back().map_or(dir, |usage| usage.segment.path());
+            return Err(EngineError::Corrupt(format!(
+                "{}: the journal ends with frame {}, but frame {synced} was synced: a segment is truncated or missing",
+                last.display(),
+                writer.sequence - 1
+            )));
         }
         if writer.segments.is_empty() {
             writer.start_segment()?;
@@ -225,14 +246,15 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Truncates a torn write at the end of the last segment. Returns the file's length.
-    fn truncate(&self, segment: &Segment, frames: &FrameReader, is_last: bool) -> Result<u64, EngineError> {
-        if !is_last {
-            return Ok(frames.len());
+    /// Before the first write: discards a torn write at the end of the last segment, and writes its last frame again.
+    fn restore_tail(&mut self) -> Result<(), EngineError> {
+        let (Some(tail), Some(usage)) = (self.tail.take(), self.segments.back_mut()) else { return Ok(()) };
+        if tail.is_torn {
+            let path = usage.segment.path().display();
+            warn!(%path, frame = self.sequence, "discarding a torn write at the end of the log, which was never acknowledged");
         }
-        frames.check_torn_write(self.sequence)?;
-        segment.truncate(frames.at())?;
-        Ok(frames.at())
+        usage.file_bytes = self.at;
+        usage.segment.restore_tail(&tail)
     }
 
     fn replay(&mut self, segment: &Arc<Segment>, frame: &Frame, keyspaces: &mut Keyspaces) -> Result<(), EngineError> {
@@ -265,6 +287,7 @@ impl Writer {
             return Err(EngineError::Storage("an earlier write to the journal failed, restart the member".to_owned()));
         }
         self.has_failed = true;
+        self.restore_tail()?;
         if self.at >= self.segment_bytes {
             self.start_segment()?;
         }
@@ -297,13 +320,18 @@ impl Writer {
         let Some(usage) = self.segments.back_mut() else { return Ok(Vec::new()) };
         let salt = usage.segment.salt();
         let sequence = self.sequence;
-        let offsets = frame::encode(&mut self.buffer, salt, sequence, writes)?;
+        let offsets = frame::encode(&mut self.buffer, salt, sequence, self.at, writes)?;
         let end = self.at + self.buffer.len() as u64;
         if end > usage.file_bytes {
             usage.file_bytes = end + PREALLOCATED_BYTES as u64;
             self.buffer.resize(self.buffer.len() + PREALLOCATED_BYTES, 0);
         }
         usage.segment.write(&self.buffer, self.at)?;
+        let end_mark = match &mut self.end_mark {
+            Some(end_mark) => end_mark,
+            none => none.insert(EndMark::open(&self.dir)?),
+        };
+        end_mark.write(sequence)?;
         self.at = end;
         self.sequence += 1;
         Ok(offsets)

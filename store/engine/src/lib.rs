@@ -4,8 +4,8 @@
 //! In:   atomic batches; checkpoints of other members.
 //! Out:  values, cursors and snapshots; checkpoints.
 //!
-//! - A [`Durability::Synced`] batch survives power loss once `write` returns. A [`Durability::Buffered`] batch survives
-//!   a crash of the process, and survives power loss after the next synced write or [`Engine::sync`].
+//! - A [`Durability::Synced`] batch survives power loss once `write` returns. A [`Durability::Buffered`] batch may be
+//!   lost in any crash, also of the process alone, until the next synced write or [`Engine::sync`].
 //! - Batches survive in write order: a later batch is never there without the earlier ones.
 //! - Corrupt data is an error that names the file, at opening or at reading. Only a torn last write, which was
 //!   never acknowledged, is truncated.
@@ -16,6 +16,7 @@
 
 mod batch;
 mod cursor;
+mod databases;
 mod directory;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -26,6 +27,7 @@ pub mod fuzzing {
 mod checkpoint;
 mod engine_dir;
 mod execution_mode;
+mod free_space;
 mod incoming_checkpoint;
 mod journal;
 mod memory;
@@ -39,12 +41,14 @@ use bytes::Bytes;
 pub use batch::Batch;
 pub use checkpoint::{Checkpoint, CheckpointFile};
 pub use cursor::Cursor;
+pub use databases::Databases;
 pub use engine_dir::EngineDir;
 pub use error::EngineError;
 pub use execution_mode::ExecutionMode;
+pub use free_space::free_bytes;
 pub use incoming_checkpoint::IncomingCheckpoint;
 pub use memory::DiskLatency;
-pub use snapshot::{Read, Row, Snapshot};
+pub use snapshot::{OwnedSnapshot, Read, Row, Snapshot};
 
 use crate::{cursor::CursorKind, journal::Journal, memory::Memory, rocks::Rocks};
 
@@ -67,9 +71,9 @@ impl Keyspace {
 /// What a batch survives once `write` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// The batch survives a crash of the process, but not a power loss.
+    /// The batch may be lost in any crash.
     Buffered,
-    /// The batch also survives a power loss.
+    /// The batch survives a power loss. RocksDB has to flush for that.
     Synced,
 }
 
@@ -78,7 +82,7 @@ pub enum Durability {
 pub struct Options {
     /// Size of the block cache, in bytes. Default 64 MiB.
     pub cache_bytes: usize,
-    /// Size of each keyspace's write buffers, in bytes. Default 32 MiB.
+    /// Size of each keyspace's memtable, in bytes. All keyspaces are flushed when one is full. Default 16 MiB.
     pub write_buffer_bytes: usize,
     /// Whether files have a bloom filter for point lookups. Default true.
     pub bloom_filter: bool,
@@ -86,7 +90,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { cache_bytes: 64 << 20, write_buffer_bytes: 32 << 20, bloom_filter: true }
+        Self { cache_bytes: 64 << 20, write_buffer_bytes: 16 << 20, bloom_filter: true }
     }
 }
 
@@ -186,6 +190,18 @@ impl Engine {
         }
     }
 
+    /// Like [`Engine::cursor`], for a caller that needs no key from `end` on. The cursor may stop there. It then does
+    /// not step over the deleted rows behind it, of which RocksDB may have many.
+    ///
+    /// # Errors
+    /// The errors of [`Engine::cursor`].
+    pub fn cursor_below(&self, keyspace: Keyspace, end: &[u8]) -> Result<Cursor<'_>, EngineError> {
+        match &self.0 {
+            Kind::Rocks(rocks) => rocks.cursor_below(keyspace, end).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(_) | Kind::Memory(_) => self.cursor(keyspace),
+        }
+    }
+
     /// Like [`Engine::cursor`], for rows that are read only once. It adds no blocks to the block cache.
     ///
     /// # Errors
@@ -206,6 +222,11 @@ impl Engine {
         })
     }
 
+    /// Like [`Engine::snapshot`], for another task. The snapshot keeps the engine open.
+    pub fn owned_snapshot(&self) -> OwnedSnapshot {
+        OwnedSnapshot::new(self.clone(), |engine| engine.snapshot())
+    }
+
     /// Writes a batch atomically.
     pub fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
         match &self.0 {
@@ -215,7 +236,7 @@ impl Engine {
         }
     }
 
-    /// Syncs all earlier writes, so that they survive power loss.
+    /// Syncs all earlier writes, so that they survive power loss. RocksDB flushes its memtables for that.
     pub fn sync(&self) -> Result<(), EngineError> {
         match &self.0 {
             Kind::Rocks(rocks) => rocks.sync(),
@@ -264,7 +285,8 @@ impl Engine {
         }
     }
 
-    /// Stops compactions, so that closing the engine does not wait for them. Nothing may be written afterwards.
+    /// Flushes the memtables and stops compactions, so that closing the engine does not wait for them. Nothing may be
+    /// written afterwards.
     pub fn stop_background_work(&self) {
         match &self.0 {
             Kind::Rocks(rocks) => rocks.stop_background_work(),

@@ -1,7 +1,13 @@
 //! The RocksDB engine.
+//!
+//! - Nothing is written to RocksDB's write-ahead log (WAL). A newer WAL file can reach the disk before an older one, and
+//!   recovery then skips the hole: see `wal_bytes_per_sync` in RocksDB's `options.h`. The WAL of a release before 0.6 is
+//!   still read, once.
+//! - All keyspaces are flushed atomically. So the files always hold the batches up to one point, and no later ones.
+//! - A database is created only in a directory without data.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -13,12 +19,16 @@ use bytes::Bytes;
 use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, ESTIMATE_NUM_KEYS, LIVE_SST_FILES_SIZE};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType,
-    DBRawIteratorWithThreadMode, DBRecoveryMode, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
-    checkpoint::Checkpoint,
+    DBRawIteratorWithThreadMode, DBRecoveryMode, FlushOptions, ReadOptions, SnapshotWithThreadMode, WriteBatch,
+    WriteOptions, checkpoint::Checkpoint,
 };
 use tracing::warn;
 
-use crate::{Batch, Durability, EngineError, Keyspace, Options, batch::Write, error::rocksdb_error};
+use crate::{
+    Batch, Durability, EngineError, Keyspace, Options,
+    batch::Write,
+    error::{io_error, rocksdb_error},
+};
 
 /// Threads for flushes and compactions.
 const BACKGROUND_JOBS: i32 = 2;
@@ -26,12 +36,8 @@ const BACKGROUND_JOBS: i32 = 2;
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// Size of data blocks: small enough for point lookups, large enough to compress.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Memtables that are merged into one file. Each memtable is then small enough to stay in the CPU cache, which
-/// makes inserts fast.
-const MEMTABLES_PER_FILE: i32 = 8;
-/// Size limit of the write-ahead log, in write buffers. Without it, a rarely written keyspace would keep the whole
-/// log.
-const WAL_BUFFERS_MAX: usize = 2;
+/// Memtables of each keyspace: one takes the writes, and the others wait for their flush.
+const MEMTABLES_MAX: i32 = 4;
 /// Files are written to disk in steps of this size. Otherwise a sync has to write much at once, and other syncs wait
 /// for it.
 const BYTES_PER_SYNC: u64 = 1 << 20;
@@ -53,6 +59,7 @@ struct OpenDatabase {
     /// This field is declared before `dir`, so that the database is closed before its files are deleted.
     db: DB,
     dir: DatabaseDir,
+    keyspaces: Vec<Keyspace>,
 }
 
 /// The database's directory. Dropping it deletes the files if the database was replaced.
@@ -75,28 +82,31 @@ impl Drop for DatabaseDir {
 impl Rocks {
     pub(crate) fn open(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
         let column_families = column_families(keyspaces.iter().map(|keyspace| keyspace.name()), options);
-        let db = DB::open_cf_descriptors(&database_options(options), dir, column_families);
-        let db = db.map_err(|error| with_wal_files(rocksdb_error(error), dir))?;
-        let dir = DatabaseDir { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
-        Ok(Self(Arc::new(OpenDatabase { db, dir })))
+        let mut database_options = database_options();
+        // Without the file `CURRENT`, RocksDB would create a new database, and then delete the tables of the old one.
+        database_options.create_if_missing(!has_data(dir)?);
+        let db = DB::open_cf_descriptors(&database_options, dir, column_families);
+        Ok(Self::new(db.map_err(|error| with_path(rocksdb_error(error), dir))?, dir, keyspaces))
     }
 
-    /// Reads all of a database without changing it. The database may come from a version with fewer keyspaces.
-    pub(crate) fn verify(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<(), EngineError> {
-        let database_options = database_options(options);
-        let names = DB::list_cf(&database_options, dir).map_err(rocksdb_error)?;
+    fn new(db: DB, dir: &Path, keyspaces: &[Keyspace]) -> Self {
+        let dir = DatabaseDir { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
+        Self(Arc::new(OpenDatabase { db, dir, keyspaces: keyspaces.to_vec() }))
+    }
+
+    /// Opens a database read-only, which changes no file, and reads all of it. The database may come from a version
+    /// with fewer keyspaces.
+    pub(crate) fn open_verified(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
+        let failed = |error| with_path(rocksdb_error(error), dir);
+        let names = DB::list_cf(&database_options(), dir).map_err(failed)?;
         let is_known = |name: &&String| {
             **name == DEFAULT_COLUMN_FAMILY || keyspaces.iter().any(|keyspace| keyspace.name() == **name)
         };
         if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
-            return Err(EngineError::checkpoint(
-                "",
-                format!("unknown keyspace {unknown:?}: the checkpoint comes from a newer version"),
-            ));
+            return Err(EngineError::NewerKeyspace(unknown.clone()));
         }
         let column_families = column_families(names.iter().map(String::as_str), options);
-        let db =
-            DB::open_cf_descriptors_read_only(&database_options, dir, column_families, false).map_err(rocksdb_error)?;
+        let db = DB::open_cf_descriptors_read_only(&database_options(), dir, column_families, false).map_err(failed)?;
         for name in &names {
             let Some(column_family) = db.cf_handle(name) else { continue };
             let mut read = ReadOptions::default();
@@ -107,9 +117,9 @@ impl Rocks {
             while cursor.valid() {
                 cursor.next();
             }
-            cursor.status().map_err(rocksdb_error)?;
+            cursor.status().map_err(failed)?;
         }
-        Ok(())
+        Ok(Self::new(db, dir, keyspaces))
     }
 
     /// Creates a checkpoint in the directory `into`. Immutable files are hard-linked, the rest is copied.
@@ -129,6 +139,12 @@ impl Rocks {
 
     pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
         Ok(self.0.db.raw_iterator_cf(self.column_family(keyspace)?))
+    }
+
+    pub(crate) fn cursor_below(&self, keyspace: Keyspace, end: &[u8]) -> Result<RocksCursor<'_>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(end);
+        Ok(self.0.db.raw_iterator_cf_opt(self.column_family(keyspace)?, options))
     }
 
     pub(crate) fn uncached_cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
@@ -153,12 +169,16 @@ impl Rocks {
             }
         }
         let mut options = WriteOptions::default();
-        options.set_sync(durability == Durability::Synced);
-        self.0.db.write_opt(writes, &options).map_err(rocksdb_error)
+        options.disable_wal(true);
+        self.0.db.write_opt(writes, &options).map_err(rocksdb_error)?;
+        if durability == Durability::Synced { self.sync() } else { Ok(()) }
     }
 
+    /// Flushes all keyspaces. A flush of only some would leave the files with a part of a batch.
     pub(crate) fn sync(&self) -> Result<(), EngineError> {
-        self.0.db.flush_wal(true).map_err(rocksdb_error)
+        let all = self.0.keyspaces.iter().map(|keyspace| self.column_family(*keyspace));
+        let all: Vec<&ColumnFamily> = all.collect::<Result<_, _>>()?;
+        self.0.db.flush_cfs_opt(&all, &FlushOptions::default()).map_err(rocksdb_error)
     }
 
     pub(crate) fn disk_bytes(&self) -> Result<u64, EngineError> {
@@ -184,9 +204,9 @@ impl Rocks {
         let mut options = CompactOptions::default();
         // Allow other compactions to run at the same time.
         options.set_exclusive_manual_compaction(false);
+        self.sync()?;
         for keyspace in keyspaces {
             let column_family = self.column_family(*keyspace)?;
-            self.0.db.flush_cf(column_family).map_err(rocksdb_error)?;
             self.0.db.compact_range_cf_opt(column_family, None::<&[u8]>, None::<&[u8]>, &options);
         }
         Ok(())
@@ -230,17 +250,31 @@ impl RocksSnapshot<'_> {
     }
 }
 
-/// Adds the file names to an error of the write-ahead log. RocksDB names the corrupt file in all other cases.
-fn with_wal_files(error: EngineError, dir: &Path) -> EngineError {
+/// Whether a directory has a table, or a WAL file with content. An interrupted creation leaves neither.
+pub(crate) fn has_data(dir: &Path) -> Result<bool, EngineError> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries.map_err(io_error(dir))?,
+    };
+    for entry in entries {
+        let path = entry.map_err(io_error(dir))?.path();
+        let is_data = match path.extension().and_then(|extension| extension.to_str()) {
+            Some("sst") => true,
+            Some("log") => path.metadata().map_err(io_error(&path))?.len() > 0,
+            _ => false,
+        };
+        if is_data {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Adds the directory to an error that names no file.
+fn with_path(error: EngineError, dir: &Path) -> EngineError {
     match error {
         EngineError::Corrupt(text) if !text.contains('/') => {
-            let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-            let mut logs: Vec<String> = names
-                .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
-                .map(|path| path.display().to_string())
-                .collect();
-            logs.sort();
-            EngineError::Corrupt(format!("{text}, in the write-ahead log: {}", logs.join(", ")))
+            EngineError::Corrupt(format!("{text}, in {}", dir.display()))
         }
         other => other,
     }
@@ -257,17 +291,15 @@ fn column_families<'a>(
     names.map(move |name| ColumnFamilyDescriptor::new(name, column_family_options(options, &cache)))
 }
 
-fn database_options(engine: &Options) -> rocksdb::Options {
+fn database_options() -> rocksdb::Options {
     let mut options = rocksdb::Options::default();
-    options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
-    // Truncates an incomplete record at the end of the log. Corruption before it is an error.
+    options.set_atomic_flush(true);
+    // Truncates an incomplete record at the end of an old WAL. Corruption before it is an error.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    options.set_max_total_wal_size((WAL_BUFFERS_MAX * engine.write_buffer_bytes) as u64);
     options.set_keep_log_file_num(4);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
-    options.set_wal_bytes_per_sync(BYTES_PER_SYNC);
     options
 }
 
@@ -280,10 +312,8 @@ fn column_family_options(options: &Options, cache: &Cache) -> rocksdb::Options {
     }
     let mut column_family = rocksdb::Options::default();
     column_family.set_block_based_table_factory(&blocks);
-    column_family.set_write_buffer_size(options.write_buffer_bytes / MEMTABLES_PER_FILE as usize);
-    column_family.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FILE);
-    // With twice as many memtables as one flush merges, new writes have space while that flush runs.
-    column_family.set_max_write_buffer_number(2 * MEMTABLES_PER_FILE);
+    column_family.set_write_buffer_size(options.write_buffer_bytes);
+    column_family.set_max_write_buffer_number(MEMTABLES_MAX);
     column_family.set_compression_type(DBCompressionType::Lz4);
     column_family.set_bottommost_compression_type(DBCompressionType::Zstd);
     column_family.set_level_compaction_dynamic_level_bytes(true);

@@ -71,6 +71,23 @@ impl Read for Engine {
 #[derive(Debug)]
 pub struct Snapshot<'engine>(pub(crate) Kind<'engine>);
 
+self_cell::self_cell!(
+    /// A [`Snapshot`] together with its engine.
+    pub struct OwnedSnapshot {
+        owner: Engine,
+        #[covariant]
+        dependent: Snapshot,
+    }
+    impl {Debug}
+);
+
+impl OwnedSnapshot {
+    /// The snapshot, for reading.
+    pub fn get(&self) -> &Snapshot<'_> {
+        self.borrow_dependent()
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Kind<'engine> {
     Rocks(RocksSnapshot<'engine>),

@@ -104,8 +104,8 @@ pub struct Config {
     pub store: store::Limits,
     /// How often an idle watch that requested it gets a progress notification, with up to 10% jitter. Default 10 min.
     pub watch_progress_interval: Duration,
-    /// How often the leader compares the data of all members. Default never, since that reads all keys.
-    pub corrupt_check_interval: Option<Duration>,
+    /// How often the leader compares the state of all members, apart from after each start. Default 1 h.
+    pub corrupt_check_interval: Duration,
     /// Measure the latency of gRPC calls. Default off.
     pub extensive_metrics: bool,
     /// Traces of gRPC calls. Default none.
@@ -143,7 +143,7 @@ impl Default for Config {
             auth: AuthConfig::default(),
             store: store::Limits::default(),
             watch_progress_interval: Duration::from_mins(10),
-            corrupt_check_interval: None,
+            corrupt_check_interval: Duration::from_hours(1),
             extensive_metrics: false,
             traces: None,
             watches_per_stream_max: 100_000,

@@ -34,7 +34,7 @@ use crate::{
     clock::Clock,
     config::Config,
     peers::connections::Connections,
-    state_machine::StateMachine,
+    state_machine::{StateMachine, standing::Standing},
     storage::{corruption::CorruptionMonitor, quota::SpaceQuota},
     telemetry::{Metrics, calls::CallMetrics},
 };
@@ -57,6 +57,7 @@ pub(crate) struct Core {
     /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
     pub(crate) corruption: CorruptionMonitor,
+    pub(crate) standing: Arc<Standing>,
     pub(crate) auth: Authenticator,
     applications: Applications,
     pub(crate) lessor: Arc<Mutex<Lessor>>,
@@ -81,7 +82,7 @@ pub(crate) struct Core {
 impl Core {
     pub(crate) fn new(
         raft: Raft<StateMachine>,
-        (view, space): (View, Arc<SpaceQuota>),
+        (view, space, standing): (View, Arc<SpaceQuota>, Arc<Standing>),
         (has_mesh, mesh_bytes): (Arc<AtomicBool>, Arc<AtomicU64>),
         (auth, lessor): (Authenticator, Arc<Mutex<Lessor>>),
         (clock, metrics, calls): (Clock, Arc<Metrics>, Arc<CallMetrics>),
@@ -101,6 +102,7 @@ impl Core {
             rows_scanned_by_applications: AtomicU64::new(0),
             has_ca_keys,
             corruption: CorruptionMonitor::new(),
+            standing,
             auth,
             applications: Applications::default(),
             lessor,

@@ -160,6 +160,9 @@ pub enum ServerError {
     /// Data on the disk is corrupt. The message says where, and what to do.
     #[error("{0}")]
     Corrupt(String),
+    /// The state is damaged, and marked as such. [`repair`](crate::repair) replaces it by that of the other members.
+    #[error("the state of this member is damaged: {0}. 'meshstore server' repairs it from the other members")]
+    NeedsRepair(String),
     /// A task has failed that cannot be restarted.
     #[error(transparent)]
     Task(#[from] tasks::TaskFailure),

@@ -23,7 +23,6 @@ mod clock;
 mod command_cost;
 mod config;
 mod core;
-mod durable_file;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -52,6 +51,7 @@ pub use config::{
     traces::TraceConfig,
     urls::is_advertisable,
 };
+pub use engine::free_bytes;
 pub use error::{ServerError, discovery::DiscoveryError};
 pub use grpc::server::{GrpcService, ResponseBody, ResponseFuture};
 pub use http::{HttpEndpoints, HttpService, MetricsCollector, ReadinessCheck, WebUi, allowed_origins::HttpAccess};
@@ -68,6 +68,7 @@ pub use offline::{
 };
 pub use services::cluster::ServiceAuthority;
 pub use snapshot::{SnapshotError, load::RestoreProgress};
+pub use startup::repair::repair;
 pub use storage::{ca_keys::has_mesh_keys, simulated_disk::SimulatedDisk};
 pub use store::KeyValue;
 

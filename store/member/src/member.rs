@@ -66,11 +66,12 @@ use crate::{
     },
     snapshot::{self, SnapshotError, stream::SnapshotSlots},
     startup::resources::{MemberResources, raft_config},
-    state_machine::StateMachine,
+    state_machine::{StateMachine, standing::Standing},
     storage::{
         corruption,
         data_dir::{STATE, make_private},
         quota::SpaceQuota,
+        recovery::others_are_a_majority,
         simulated_disk::SimulatedDisk,
     },
     telemetry::{Metrics, calls::CallMetrics, traces::Traces},
@@ -192,9 +193,7 @@ impl Member {
         if let Some(mode) = self.core.config.store.auto_compaction {
             self.spawn_restarting("auto-compaction", move |core| auto_compaction::run(core, mode));
         }
-        if let Some(interval) = self.core.config.corrupt_check_interval {
-            self.spawn_restarting("corruption-check", move |core| corruption_check::run(core, interval));
-        }
+        self.spawn_restarting("corruption-check", corruption_check::run);
         let new_compactor = compactor.factory();
         self.spawn_restarting("physical-compaction", move |core| compact_physically(core, new_compactor()));
         if let Some(security @ PeerSecurity::ClusterCa { .. }) = self.security.clone() {
@@ -228,11 +227,13 @@ impl Member {
         let metrics = Arc::new(Metrics::new(traffic));
         let traces = config.traces.as_ref().map(Traces::new).transpose()?;
         let calls = Arc::new(CallMetrics::new(config.extensive_metrics, traces));
+        let standing = Arc::new(Standing::new(member, view.clone()));
         let machine = StateMachine::new(
             state.clone(),
             (store, ca_log),
             (Arc::clone(&lessor), tokens),
             (clock, Arc::clone(&metrics)),
+            Arc::clone(&standing),
         );
         let state_path = || config.data_dir.join(STATE);
         let machine = machine.map_err(|source| ServerError::Engine { path: state_path(), source })?;
@@ -247,7 +248,7 @@ impl Member {
         let space = Arc::new(space.map_err(|source| ServerError::Engine { path: state_path(), source })?);
         let core = Arc::new(Core::new(
             raft,
-            (view, space),
+            (view, space, standing),
             (has_mesh, mesh_bytes),
             (auth, lessor),
             (clock, metrics, calls),
@@ -328,7 +329,7 @@ impl Member {
     /// [`ServerError::Credentials`] if the certificates cannot be used.
     pub fn peer_port(&self) -> Result<Option<PeerPort>, ServerError> {
         let Some(security) = &self.security else { return Ok(None) };
-        let peers = PeersServer::new(PeersService(Arc::clone(&self.core)));
+        let peers = self.peers_service();
         let traffic = &self.core.metrics.traffic;
         let log = MembersOnly::new(security, traffic, self.core.raft.service());
         let routes = Routes::new(log).add_service(MembersOnly::new(security, traffic, peers));
@@ -338,7 +339,11 @@ impl Member {
 
     /// The services for other members in a simulation, without TLS.
     pub fn simulated_peer_routes(&self) -> Routes {
-        Routes::new(self.core.raft.service()).add_service(PeersServer::new(PeersService(Arc::clone(&self.core))))
+        Routes::new(self.core.raft.service()).add_service(self.peers_service())
+    }
+
+    fn peers_service(&self) -> PeersServer<PeersService> {
+        PeersServer::new(PeersService { core: Arc::clone(&self.core), state: self.state.clone() })
     }
 
     /// Whether the cluster is in joint consensus, as far as this member knows.
@@ -430,16 +435,33 @@ impl Member {
     }
 
     /// Waits until the member cannot continue, for instance because its disk failed, and returns the reason. Shut the
-    /// member down then.
+    /// member down then. After [`ServerError::NeedsRepair`], [`repair`](crate::repair) it, and start it again.
     pub async fn fatal(&self) -> ServerError {
         tokio::select! {
             // The log's error is polled first. Other tasks exit when the log has stopped, and their failures would hide
             // the cause.
             biased;
-            error = self.core.raft.fatal() => corruption::with_advice(error.into()),
-            what = self.core.corruption.found() => ServerError::Corrupt(corruption::recovery_advice(&what)),
+            error = self.core.raft.fatal() => if corruption::is_of_state(&error) {
+                self.damaged(types::error_chain(&error))
+            } else {
+                corruption::with_advice(error.into())
+            },
+            what = self.core.corruption.found() => self.damaged(what),
+            what = self.core.standing.outvoted.wait() => self.damaged(what.clone()),
             error = self.core.name_rejected.wait() => ServerError::Rejected(error.clone()),
             failure = self.core.supervisor.fatal() => failure.into(),
+        }
+    }
+
+    /// Marks the state for a repair, if the other members can provide one.
+    fn damaged(&self, reason: String) -> ServerError {
+        let core = &self.core;
+        let can_repair =
+            core.version() >= corruption_check::SINCE && others_are_a_majority(&core.raft.members(), core.member);
+        match self.state.databases().filter(|_| can_repair).map(|databases| databases.mark_damaged(&reason)) {
+            Some(Ok(())) => ServerError::NeedsRepair(reason),
+            Some(Err(error)) => ServerError::Corrupt(corruption::recovery_advice(&format!("{reason}; {error}"))),
+            None => ServerError::Corrupt(corruption::recovery_advice(&reason)),
         }
     }
 

@@ -2,4 +2,5 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod dns_discovery;
+pub(crate) mod repair;
 pub(crate) mod resources;

@@ -7,6 +7,8 @@
 //!   are replaced, too.
 
 pub(crate) mod command;
+pub(crate) mod standing;
+pub(crate) mod state_hash;
 mod state_transfer;
 
 use std::{
@@ -29,7 +31,10 @@ use types::{Bug, Release};
 use crate::{
     auth::simple_tokens::{SimpleTokens, TokenChange},
     clock::Clock,
-    state_machine::command::{ClusterCommand, Command},
+    state_machine::{
+        command::{ClusterCommand, Command},
+        standing::Standing,
+    },
     telemetry::Metrics,
 };
 
@@ -38,6 +43,11 @@ pub(crate) const RAFT: Keyspace = Keyspace::new("raft");
 const APPLIED_STATE: &[u8] = b"applied";
 /// The cluster's version, 4 bytes.
 const VERSION: &[u8] = b"version";
+
+/// All keyspaces of the member's state.
+pub(crate) fn keyspaces() -> Vec<Keyspace> {
+    [Store::KEYSPACES, CaLog::KEYSPACES, &[RAFT]].concat()
+}
 
 /// The result of one command.
 #[derive(Debug)]
@@ -70,9 +80,9 @@ pub(crate) fn version_of(state: &impl Read) -> Result<Option<Release>, EngineErr
     Ok(Some(Release::from_number(u32::from_be_bytes(number))))
 }
 
-/// Whether nothing was ever applied to a state.
-pub(crate) fn is_new(state: &impl Read) -> Result<bool, EngineError> {
-    Ok(state.get(RAFT, APPLIED_STATE)?.is_none())
+/// Raft's record of the last entry that a state has applied; `None` if there was none.
+pub(crate) fn applied_state_of(state: &impl Read) -> Result<Option<Bytes>, EngineError> {
+    state.get(RAFT, APPLIED_STATE)
 }
 
 /// Applies committed log entries.
@@ -91,6 +101,9 @@ pub(crate) struct StateMachine {
     mesh_bytes: Arc<AtomicU64>,
     /// The cluster's version.
     version: Option<Release>,
+    /// The index and the range of a hash command among the entries that are being applied.
+    hash_due: Option<(u64, Bytes)>,
+    standing: Arc<Standing>,
     clock: Clock,
     metrics: Arc<Metrics>,
 }
@@ -101,6 +114,7 @@ impl StateMachine {
         (store, ca_log): (Store, CaLog),
         (lessor, tokens): (Arc<Mutex<Lessor>>, Arc<SimpleTokens>),
         (clock, metrics): (Clock, Arc<Metrics>),
+        standing: Arc<Standing>,
     ) -> Result<Self, EngineError> {
         let state = engine_dir.engine();
         let has_trust_domain = Arc::new(AtomicBool::new(ca_log.has_ca()));
@@ -117,6 +131,8 @@ impl StateMachine {
             has_trust_domain,
             mesh_bytes: Arc::default(),
             version,
+            hash_due: None,
+            standing,
             clock,
             metrics,
         })
@@ -157,6 +173,7 @@ impl StateMachine {
                 self.version = Some(version);
                 info!(%version, "updated the cluster version");
             }
+            ClusterCommand::Hash(from) => self.hash_due = Some((index, from)),
             ClusterCommand::Version(_) | ClusterCommand::Probe => {}
         }
         ApplyResult::Cluster { index, version: self.version.unwrap_or(Release::FIRST) }
@@ -208,7 +225,7 @@ impl raft::StateMachine for StateMachine {
     type Response = ApplyResult;
 
     fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError> {
-        self.state.get(RAFT, APPLIED_STATE).map_err(StateMachineError::new)
+        applied_state_of(&self.state).map_err(StateMachineError::new)
     }
 
     fn version(&self) -> Option<Release> {
@@ -238,6 +255,9 @@ impl raft::StateMachine for StateMachine {
         batch.put(RAFT, APPLIED_STATE, applied_state);
         self.state.write(batch, Durability::Buffered).map_err(StateMachineError::new)?;
         self.metrics.commits.record(started.elapsed());
+        if let Some((index, from)) = self.hash_due.take() {
+            self.standing.pin(index, from, self.state.owned_snapshot());
+        }
         // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at
         // that revision has no revoked token.
         self.token_changes.drain(..).for_each(|token_changes| self.tokens.apply(token_changes));
@@ -251,6 +271,10 @@ impl raft::StateMachine for StateMachine {
         self.ca_log.publish();
         self.has_trust_domain.store(self.ca_log.has_ca(), Ordering::Relaxed);
         Ok(results)
+    }
+
+    fn ends_batch(commands: &[Bytes]) -> bool {
+        commands.iter().any(|command| ClusterCommand::is_hash(command))
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
@@ -270,7 +294,7 @@ impl raft::StateMachine for StateMachine {
 
     fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, StateMachineError> {
         let started = Instant::now();
-        let snapshot = state_transfer::create_snapshot(&self.engine_dir)?;
+        let snapshot = state_transfer::create_snapshot(&self.engine_dir, Arc::clone(&self.standing))?;
         info!(
             snapshot = snapshot.id(),
             elapsed_ms = started.elapsed().as_millis(),

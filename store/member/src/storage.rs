@@ -3,7 +3,7 @@
 pub(crate) mod ca_keys;
 pub(crate) mod corruption;
 pub(crate) mod data_dir;
-pub(crate) mod free_space;
 pub(crate) mod log_dir;
 pub(crate) mod quota;
+pub(crate) mod recovery;
 pub(crate) mod simulated_disk;

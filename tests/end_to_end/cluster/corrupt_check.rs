@@ -1,6 +1,10 @@
-//! `--corrupt-check-time`: finds a member whose data differs although all checksums are valid.
+//! A member whose state is damaged, also past all checksums, is found and repairs itself.
 
-use std::path::Path;
+use std::{
+    fs,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use ca::CaLog;
 use client::{Get, Put};
@@ -8,14 +12,17 @@ use engine::{Batch, Durability, EngineDir, Keyspace, Options, Read};
 use harness::{Cluster, eventually};
 use store::Store;
 
-/// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay valid.
+const WRITTEN: &str = "as it was written";
+const ALTERED: &str = "as it was altered";
+
+/// Replaces `from` by `to`, of equal length, in all values of a stopped member. The checksums stay valid.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
     let keyspaces = [Store::KEYSPACES, CaLog::KEYSPACES, &[Keyspace::new("raft")]].concat();
     let engine_dir = EngineDir::open(&data.join("state"), &keyspaces, &Options::default()).unwrap();
     let engine = engine_dir.engine();
     let mut batch = Batch::new();
     let mut rewritten = 0;
-    for &keyspace in Store::KEYSPACES {
+    for keyspace in keyspaces {
         for (key, mut value) in engine.rows(keyspace).unwrap() {
             if let Some(at) = value.windows(from.len()).position(|part| part == from) {
                 value[at..at + to.len()].copy_from_slice(to);
@@ -28,41 +35,138 @@ pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
     engine.write(batch, Durability::Synced).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_alarm_names_the_member_whose_data_differs() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.client().put(Put::new("k", "as it was written")).await.unwrap();
-    cluster.client_of(2).get(Get::key("k")).await.unwrap();
-    for at in [0, 1, 2] {
-        cluster.stop(at).await;
-        cluster.member_mut(at).add_flag("--corrupt-check-time=200ms");
-        if at == 2 {
-            rewrite(&cluster.member(2).data, b"as it was written", b"as it was altered");
-        }
-        cluster.start(at).await;
-        if at != 2 {
-            cluster.wait_for_voters(3).await;
-        }
+/// Three members with a key, and with a certificate whose name is only in the CA log.
+async fn filled() -> Cluster {
+    let cluster = Cluster::of_three().await;
+    cluster.client().put(Put::new("k", WRITTEN)).await.unwrap();
+    identity(&cluster, 0, &["issue", "shop/written", "--out", &cluster.path("issued")]).await;
+    for at in 0..3 {
+        cluster.client_of(at).get(Get::key("k")).await.unwrap();
     }
+    cluster
+}
 
-    let name = cluster.member(2).name.clone();
+async fn identity(cluster: &Cluster, at: usize, args: &[&str]) -> String {
+    let flags = ["--credentials", &cluster.path("credentials"), "--server", &cluster.member(at).mesh.to_string()];
+    let args = [&["identity"], args, &flags].concat();
+    eventually("the CA responds", || async { cluster.run(&args).await.ok() }).await
+}
+
+async fn alarms(cluster: &Cluster) -> String {
     let endpoints = cluster.endpoints();
-    let listed = cluster.run(&["member", "list", "--endpoints", &endpoints]).await.unwrap();
-    let id = listed.lines().find(|line| line.contains(&format!(", {name},"))).and_then(|line| line.split(',').next());
-    let id = u64::from_str_radix(id.unwrap(), 16).unwrap();
-    let alarms = || async {
-        let listed = cluster.run(&["alarm", "list", "--endpoints", &endpoints]).await.ok()?;
-        Some(listed).filter(|listed| !listed.trim().is_empty())
+    eventually("the alarms", || async { cluster.run(&["alarm", "list", "--endpoints", &endpoints]).await.ok() }).await
+}
+
+/// Writes through the other members until `at` has repaired itself. Then checks that it has all data, and clears its
+/// alert.
+async fn repaired_under_writes(cluster: &mut Cluster, at: usize) {
+    let is_repaired = AtomicBool::new(false);
+    let writing = async {
+        let client = cluster.client_of((at + 1) % 3);
+        let mut acknowledged = Vec::new();
+        for number in (0..).take_while(|_| !is_repaired.load(Relaxed)) {
+            let key = format!("meanwhile/{number}");
+            acknowledged.extend(client.put(Put::new(key.clone(), "v")).await.ok().map(|_| key));
+        }
+        acknowledged
     };
-    assert_eq!(eventually("an alarm", alarms).await.trim(), format!("memberID:{id} alarm:CORRUPT"));
+    let kept = cluster.member(at).data.join("state/damaged");
+    let waiting = async {
+        let has_reported = || async { cluster.report().await?.to_string().contains("has repaired it").then_some(()) };
+        eventually("the member reports its repair", has_reported).await;
+        is_repaired.store(true, Relaxed);
+    };
+    let (acknowledged, ()) = tokio::join!(writing, waiting);
+    assert!(fs::read_dir(&kept).unwrap().count() > 1, "the damaged files are kept");
+    let credentials = cluster.path("credentials");
+    let alerts = ["mesh", "alerts", "--credentials", &credentials, "--server", &cluster.member(at).mesh.to_string()];
+    eventually("an alert", || async { cluster.run(&alerts).await.ok()?.contains("MeshStateDamaged").then_some(()) })
+        .await;
+    fs::remove_dir_all(kept).unwrap();
+    cluster.wait_for_voters(3).await;
+
+    let client = cluster.client_of(at);
+    assert_eq!(client.get(Get::key("k")).await.unwrap().kvs[0].value, WRITTEN);
+    let found = client.get(Get::prefix("meanwhile/")).await.unwrap().kvs;
+    assert!(!acknowledged.is_empty() && acknowledged.iter().all(|key| found.iter().any(|kv| kv.key == key)));
+    let listed = identity(cluster, at, &["list", "shop", "--all"]).await;
+    assert!(listed.contains("written") && !listed.contains("altered"), "{listed}");
+    assert_eq!(alarms(cluster).await.trim(), "");
+    assert!(cluster.member_mut(at).process().unwrap().exit_status().is_none(), "no supervisor is needed");
+}
+
+/// Alters a key and then the CA log of the third member.
+async fn alter_and_repair(leads: bool) {
+    let mut cluster = filled().await;
+    for (from, to) in [(WRITTEN, ALTERED), ("sa/written", "sa/altered")] {
+        if leads {
+            // As the last leader, the third member has the longest log.
+            let (endpoints, name) = (cluster.endpoints(), cluster.member(2).name.clone());
+            let transfer = ["cluster", "transfer", &name, "--endpoints", &endpoints];
+            eventually("a transfer", || async { cluster.run(&transfer).await.ok() }).await;
+            cluster.kill(0);
+            cluster.kill(1);
+        }
+        cluster.stop(2).await;
+        rewrite(&cluster.member(2).data, from.as_bytes(), to.as_bytes());
+        cluster.start(2).await;
+        if leads {
+            // The others wait so long that the altered member wins the election.
+            for at in [0, 1] {
+                cluster.member_mut(at).add_flag("--election-timeout=8000");
+                cluster.start(at).await;
+                cluster.member_mut(at).remove_flag("--election-timeout");
+            }
+        }
+        repaired_under_writes(&mut cluster, 2).await;
+        let log = cluster.member_mut(2).process().unwrap().log();
+        assert_eq!(log.contains("the state of a member differs"), leads, "only the leader compares: {log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_altered_keys_or_certificates_repairs_itself() {
+    alter_and_repair(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_altered_keys_or_certificates_repairs_itself() {
+    alter_and_repair(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_open_its_state_repairs_itself() {
+    let mut cluster = filled().await;
+    cluster.stop(2).await;
+    cluster.member_mut(2).add_flag("--snapshot-count=10");
+    cluster.member_mut(2).add_flag("--snapshot-catchup-entries=1");
+    cluster.start(2).await;
+    for _ in 0..50 {
+        eventually("a put", || async { cluster.client_of(2).put(Put::new("purged", "v")).await.ok() }).await;
+    }
+    cluster.kill(2);
+    let databases = fs::read_dir(cluster.member(2).data.join("state")).unwrap();
+    let current = databases.map(|entry| entry.unwrap().path().join("CURRENT")).find(|file| file.exists());
+    fs::remove_file(current.unwrap()).unwrap();
+    cluster.spawn(2);
+    repaired_under_writes(&mut cluster, 2).await;
+    assert!(cluster.member_mut(2).process().unwrap().log().contains("repaired the state"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_the_alarm_is_raised_and_nothing_is_repaired() {
+    let mut cluster = filled().await;
+    for at in 0..3 {
+        cluster.stop(at).await;
+    }
+    rewrite(&cluster.member(1).data, WRITTEN.as_bytes(), ALTERED.as_bytes());
+    rewrite(&cluster.member(2).data, WRITTEN.as_bytes(), b"as it was flipped");
+    for at in 0..3 {
+        cluster.start(at).await;
+    }
+    let two_alarms = || async { (alarms(&cluster).await.matches("alarm:CORRUPT").count() == 2).then_some(()) };
+    eventually("two alarms", two_alarms).await;
     let rejection = cluster.client().put(Put::new("k", "something else")).await.unwrap_err();
     assert!(rejection.to_string().contains("corrupt cluster"), "{rejection}");
-
-    cluster.stop(2).await;
-    let line = cluster.join_command(&["replace", &name]).await.unwrap();
-    cluster.join(&line, &name).await.unwrap();
-    cluster.run(&["alarm", "disarm", "--endpoints", &cluster.endpoints()]).await.unwrap();
-    cluster.wait_for_voters(3).await;
-    let read = cluster.client().get(Get::key("k")).await.unwrap();
-    assert_eq!(read.kvs[0].value, "as it was written");
+    assert!((0..3).all(|at| !cluster.member(at).data.join("state/damaged").exists()));
 }

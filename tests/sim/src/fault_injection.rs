@@ -56,6 +56,8 @@ impl FaultInjector {
         match fault {
             Fault::Crash => {
                 sim.crash(victim.name());
+                // The state is not written ahead, so a crash of the process loses as much of it as a power loss.
+                victim.lose_power(|batches| self.rng.random_range(0..=batches));
                 self.keep_down(victim, now);
             }
             Fault::PowerLoss => {

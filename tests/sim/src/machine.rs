@@ -126,6 +126,8 @@ impl Machine {
     async fn run_member(&self) -> Result<(), ServerError> {
         // Discards a shutdown request that was meant for the previous process.
         let _stale = self.0.shutdown_requested.notified().now_or_never();
+        // The flush at a graceful shutdown may fail, too.
+        self.0.disk.lose_power(|_| 0);
         let config = self.config();
         let raft = raft::Config {
             heartbeat: config.heartbeat,

@@ -36,12 +36,12 @@ const KEEPALIVE: Duration = Duration::from_millis(800);
 pub(crate) struct SimulatedDialer(pub(crate) raft::Config);
 
 impl Dialer for SimulatedDialer {
-    fn dial(&self, _member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
+    fn dial(&self, _member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
         let url: Uri = node.peer_urls.first().ok_or("the member has no address yet")?.parse()?;
         let host = url.host().ok_or("an address without a host")?;
         let connect_timeout = self.0.election_timeout;
         Ok(channel(
-            &raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0),
+            &raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0, class),
             host,
             PEER_PORT,
             connect_timeout,

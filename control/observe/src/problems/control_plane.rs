@@ -19,7 +19,7 @@ use crate::{diagnosis::enumerate, proxies::RECONNECT_TIME, states::PeeringState}
 /// How long a backend has a problem after it has dropped something.
 const DROPPED_SECONDS: u64 = 60;
 /// The kinds that depend on the reports of all members.
-const FROM_REPORTS: [&Kind; 18] = [
+const FROM_REPORTS: [&Kind; 19] = [
     kinds::GATEWAY_WITHOUT_PROXY,
     kinds::TRAFFIC_STOPPED,
     kinds::HOST_UNHEALTHY,
@@ -35,6 +35,7 @@ const FROM_REPORTS: [&Kind; 18] = [
     kinds::BACKEND_FAILING,
     kinds::TELEMETRY_DROPPED,
     kinds::DISK_FULL,
+    kinds::STATE_DAMAGED,
     kinds::STORE_NEARLY_FULL,
     kinds::TASK_DOWN,
     kinds::KUBERNETES_STALE,
@@ -95,7 +96,10 @@ fn check_member(member: &ObservedMember, observed: &Observations, found: &mut Pr
     let subject = [("member", name.as_str())];
     // The status of etcd's API has these as texts. Each member reports all alarms, as "memberID:7 alarm:NOSPACE".
     for error in &member.store_errors {
-        if let Some((raised_by, alarm)) = error.trim().split_once("alarm:") {
+        if let Some(what) = error.strip_prefix("etcdserver: damaged state: ") {
+            let summary = format!("The state of the member {name} was found damaged.");
+            found.add(kinds::STATE_DAMAGED, &subject, &summary).describe(&format!("Cause: {what}."));
+        } else if let Some((raised_by, alarm)) = error.trim().split_once("alarm:") {
             let id = raised_by.trim().strip_prefix("memberID:").and_then(|id| id.parse().ok());
             let name = id.and_then(|id| observed.members.get(&id)).map_or("", |member| &member.name);
             let place = if name.is_empty() { String::new() } else { format!(" for the member {name}") };

@@ -110,6 +110,9 @@ kinds! {
     PEER_UNREACHABLE: "MeshPeerUnreachable", Critical, Some(30), 10,
         "The peering stream to a federated cluster is down.",
         "Check that cluster, and the network path to its control plane port.";
+    STATE_DAMAGED: "MeshStateDamaged", Warning, Some(0), 10,
+        "A member has repaired its damaged state, or the states of members differ and no majority decides.",
+        "Check the disk and the memory of that member. docs/operations/storage.md says how to clear the alert.";
     CA_RENEWAL_FAILING: "MeshCARenewalFailing", Warning, Some(30), 30,
         "The automatic renewal of the plugged-in CA is due, and its last attempt has failed.",
         "Check the issuer or the command. The server keeps trying, and 'meshstore identity rotate --status' shows the time left.";

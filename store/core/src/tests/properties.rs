@@ -52,6 +52,45 @@ proptest! {
     }
 
     #[test]
+    fn the_replicated_rows_do_not_depend_on_the_physical_compaction(
+        batches in vec((vec(command(), 1..6), 0..4_usize, any::<prop::sample::Index>()), 1..25),
+    ) {
+        let mut idle = Fixture::in_memory();
+        let mut compacting = Fixture::with_limits(Limits { compaction_batch_limit: 2, ..Limits::default() });
+        let rows = |fixture: &mut Fixture, keyspace, from: &[u8]| {
+            let mut rows = Vec::new();
+            let visit = |key: &[u8], value: &[u8]| {
+                rows.push((key.to_vec(), value.to_vec()));
+                std::ops::ControlFlow::Continue(())
+            };
+            visit_replicated_rows(&fixture.copy_engine(), keyspace, from, visit).expect("the engine works");
+            rows
+        };
+        // Where a range that was hashed earlier has ended, in each keyspace.
+        let mut positions = vec![Vec::new(); Store::KEYSPACES.len()];
+        for (commands, steps, position) in batches {
+            idle.apply_without_cleanup(commands.clone());
+            compacting.apply_without_cleanup(commands);
+            for _ in 0..steps {
+                compacting.compact_physically();
+            }
+            for (&keyspace, from) in Store::KEYSPACES.iter().zip(&mut positions) {
+                prop_assert_eq!(rows(&mut idle, keyspace, from), rows(&mut compacting, keyspace, from));
+                let all = rows(&mut idle, keyspace, &[]);
+                prop_assert_eq!(&all, &rows(&mut compacting, keyspace, &[]));
+                if !all.is_empty() {
+                    from.clone_from(&position.get(&all).0);
+                }
+            }
+            let versions = rows(&mut compacting, layout::KEYS, &[]);
+            for kv in idle.view().range(&Range::new(types::KeyRange::all())).expect("readable").kvs {
+                let version = layout::version_key(&kv.key, kv.mod_revision);
+                prop_assert!(versions.iter().any(|(key, _)| *key == version), "{kv:?} is left out");
+            }
+        }
+    }
+
+    #[test]
     fn history_reports_past_key_counts(commands in vec(command(), 1..30), keys in keys()) {
         let mut fixture = Fixture::in_memory();
         fixture.apply((0..100).map(|number| put(&format!("a{number}"), "")).collect());

@@ -6,7 +6,7 @@
 //! bytes    4  length of the rows
 //! crc      4  CRC-32C of the rows
 //! check    4  CRC-32C of the four fields above
-//! zeros    4
+//! blank    4  how many sectors of the rows were written as zeros. Releases before 0.6 write 0 and ignore it.
 //! rows        each: kind (1 byte), then length-prefixed: name of the keyspace, key, and the fields of that kind
 //! zeros       padding to a multiple of 32, so that a header never crosses a sector boundary
 //! ```
@@ -21,6 +21,9 @@ pub(super) const HEADER_BYTES: usize = 32;
 const CHECKED_BYTES: usize = 24;
 /// Frames start at multiples of this.
 pub(super) const ALIGNMENT: usize = 32;
+
+/// A disk writes this many bytes atomically.
+const SECTOR_BYTES: usize = 512;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -70,6 +73,8 @@ pub(super) struct Header {
     pub(super) sequence: u64,
     pub(super) bytes: u32,
     crc: u32,
+    /// What [`blank_sectors`] returned when the frame was written.
+    pub(super) blank_sectors: u32,
 }
 
 impl Header {
@@ -80,13 +85,15 @@ impl Header {
         let (sequence, rest) = rest.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
         let (crc, rest) = rest.split_first_chunk()?;
-        let (check, _) = rest.split_first_chunk()?;
+        let (check, rest) = rest.split_first_chunk()?;
+        let (blank_sectors, _) = rest.split_first_chunk()?;
         let checksum_matches = crc32c::crc32c(&fields[..CHECKED_BYTES]) == u32::from_le_bytes(*check);
         checksum_matches.then_some(Self {
             salt: u64::from_le_bytes(*salt),
             sequence: u64::from_le_bytes(*sequence),
             bytes: u32::from_le_bytes(*bytes),
             crc: u32::from_le_bytes(*crc),
+            blank_sectors: u32::from_le_bytes(*blank_sectors),
         })
     }
 }
@@ -104,7 +111,20 @@ pub(super) fn length(bytes: u32) -> usize {
     (HEADER_BYTES + bytes as usize).next_multiple_of(ALIGNMENT)
 }
 
-/// Encodes writes as a frame into `buffer`. Returns the offset of each write's value in the frame; 0 if it has none.
+/// Counts the sectors of a frame that are all zeros, except for that of its header. `frame` is at `offset` in its file,
+/// and has no padding.
+pub(super) fn blank_sectors(frame: &[u8], offset: u64) -> u32 {
+    let in_first_sector = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
+    let others = frame.get(in_first_sector..).unwrap_or_default();
+    others.chunks(SECTOR_BYTES).map(|sector| u32::from(is_blank(sector))).sum()
+}
+
+pub(super) fn is_blank(bytes: &[u8]) -> bool {
+    bytes.chunks(SECTOR_BYTES).all(|chunk| *chunk == [0; SECTOR_BYTES][..chunk.len()])
+}
+
+/// Encodes writes into `buffer`, as the frame at `offset` of its file. Returns the offset of each write's value in the
+/// frame; 0 if it has none.
 ///
 /// # Errors
 /// A batch of 4 GiB or more.
@@ -112,6 +132,7 @@ pub(super) fn encode(
     buffer: &mut Vec<u8>,
     salt: u64,
     sequence: u64,
+    offset: u64,
     writes: &[Write],
 ) -> Result<Vec<u64>, EngineError> {
     buffer.clear();
@@ -139,6 +160,8 @@ pub(super) fn encode(
     header.put_u32_le(crc32c::crc32c(rows));
     let check = crc32c::crc32c(&buffer[..CHECKED_BYTES]);
     buffer[CHECKED_BYTES..CHECKED_BYTES + 4].copy_from_slice(&check.to_le_bytes());
+    let blank = blank_sectors(buffer, offset);
+    buffer[CHECKED_BYTES + 4..HEADER_BYTES].copy_from_slice(&blank.to_le_bytes());
     buffer.resize(length(bytes), 0);
     Ok(offsets)
 }

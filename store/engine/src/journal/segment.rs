@@ -13,20 +13,21 @@
 //!
 //! - A segment is renamed from its temporary file after its header is synced. So a segment without a header is corrupt.
 //! - Frames are written into zeros, and a disk writes each sector of 512 bytes atomically. So a frame that a power loss
-//!   interrupted is the last one, and at least one of its sectors is still zero. Any other incomplete frame is corrupt.
+//!   interrupted is the last one, and has more sectors of zeros than its header says. Any other incomplete frame is
+//!   corrupt.
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
 use bytes::{BufMut, Bytes};
+use durable::{PRIVATE_FILE, PendingFile};
 use rand::RngExt;
 
-use super::frame::{self, ALIGNMENT, Frame, Header};
-use crate::{EngineError, directory::sync_dir, error::io_error};
+use super::frame::{self, ALIGNMENT, Frame, Header, blank_sectors, is_blank};
+use crate::{EngineError, error::io_error};
 
 pub(super) const HEADER_BYTES: usize = 64;
 /// The header fields that the checksum covers.
@@ -38,7 +39,6 @@ const EXTENSION: &str = "journal";
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 /// The file name of a segment while it is being created.
 const TEMP_FILE: &str = "next";
-const SECTOR_BYTES: usize = 512;
 
 /// Why a value cannot be read.
 #[derive(Clone, Debug)]
@@ -67,13 +67,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// The numbers of the segments in a directory, sorted. Deletes a segment whose creation was interrupted.
+    /// The numbers of the segments in a directory, sorted.
     pub(super) fn numbers(dir: &Path) -> Result<Vec<u64>, EngineError> {
-        let temp_path = dir.join(TEMP_FILE);
-        match fs::remove_file(&temp_path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(&temp_path)(error)),
-            _ => {}
-        }
         let mut numbers = Vec::new();
         for entry in fs::read_dir(dir).map_err(io_error(dir))? {
             let path = entry.map_err(io_error(dir))?.path();
@@ -88,7 +83,6 @@ impl Segment {
 
     /// Creates an empty segment and syncs its directory.
     pub(super) fn create(dir: &Path, number: u64, first: u64) -> Result<Self, EngineError> {
-        let temp_path = dir.join(TEMP_FILE);
         let path = path_of(dir, number);
         let salt: u64 = rand::rng().random_range(1..=u64::MAX);
         let mut header = Vec::with_capacity(HEADER_BYTES);
@@ -98,11 +92,12 @@ impl Segment {
         header.put_u64_le(salt);
         header.put_u32_le(crc32c::crc32c(&header));
         header.resize(HEADER_BYTES, 0);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temp_path);
-        let file = file.map_err(io_error(&temp_path))?;
-        file.write_all_at(&header, 0).and_then(|()| file.sync_all()).map_err(io_error(&temp_path))?;
-        fs::rename(&temp_path, &path).map_err(io_error(&temp_path))?;
-        sync_dir(dir)?;
+        let create = || {
+            let pending = PendingFile::create_as(&path, &dir.join(TEMP_FILE), PRIVATE_FILE)?;
+            pending.file().write_all_at(&header, 0)?;
+            pending.commit()
+        };
+        let file = create().map_err(io_error(&path))?;
         Ok(Self { path, file, number, first, salt })
     }
 
@@ -114,10 +109,10 @@ impl Segment {
         let Some((first, salt)) = header(&bytes, number) else {
             return Err(corrupt(&path, "the header is missing or corrupt"));
         };
-        if number.max(first) > NUMBER_MAX {
+        if number.max(first) > NUMBER_MAX || first == 0 {
             return Err(corrupt(&path, "the header has an out-of-range number"));
         }
-        let reader = FrameReader { path: path.clone(), bytes, salt, at: HEADER_BYTES };
+        let reader = FrameReader { path: path.clone(), bytes, salt, last: HEADER_BYTES, at: HEADER_BYTES };
         Ok((Self { path, file, number, first, salt }, reader))
     }
 
@@ -142,9 +137,18 @@ impl Segment {
         self.file.write_all_at(bytes, at).and_then(|()| self.file.sync_data()).map_err(io_error(&self.path))
     }
 
-    /// Truncates the file at `at`.
-    pub(super) fn truncate(&self, at: u64) -> Result<(), EngineError> {
-        self.file.set_len(at).and_then(|()| self.file.sync_all()).map_err(io_error(&self.path))
+    /// Makes the disk hold what recovery has read, and nothing after it.
+    ///
+    /// After a failed sync, Linux keeps the pages in its cache and marks them clean. So a restart reads a last frame
+    /// that the disk may lack, and a mere sync would not write it.
+    pub(super) fn restore_tail(&self, tail: &Tail) -> Result<(), EngineError> {
+        let restore = || {
+            self.file.write_all_at(&tail.last_frame, tail.end - tail.last_frame.len() as u64)?;
+            self.file.set_len(tail.end)?;
+            self.file.sync_all()?;
+            durable::sync_dir(durable::parent(&self.path))
+        };
+        restore().map_err(io_error(&self.path))
     }
 
     /// Reads a value and verifies its checksum.
@@ -198,7 +202,20 @@ pub(super) struct FrameReader {
     path: PathBuf,
     bytes: Vec<u8>,
     salt: u64,
+    /// The offset of the last frame that was read; `at` if there was none.
+    last: usize,
     at: usize,
+}
+
+/// The end of the last segment, as recovery has read it.
+#[derive(derive_more::Debug)]
+pub(super) struct Tail {
+    #[debug(skip)]
+    last_frame: Vec<u8>,
+    /// The offset after that frame.
+    end: u64,
+    /// A part of a further frame follows.
+    pub(super) is_torn: bool,
 }
 
 impl FrameReader {
@@ -226,16 +243,28 @@ impl FrameReader {
             let what = format!("found frame {} at byte {at}, expected frame {sequence}", header.sequence);
             return Err(corrupt(&self.path, what));
         }
+        self.last = at;
         self.at += frame::length(header.bytes);
         Ok(Some(frame))
     }
 
-    /// Checks that the bytes after the last complete frame can be the remains of a torn write.
+    /// What ends the last segment, after all complete frames were read. `sequence` is that of the next frame.
     ///
     /// # Errors
-    /// The segment is corrupt, because no torn write can have left those bytes.
-    pub(super) fn check_torn_write(&self, sequence: u64) -> Result<(), EngineError> {
+    /// The segment is corrupt, because no torn write can have left the bytes after those frames.
+    pub(super) fn tail(&self, sequence: u64) -> Result<Tail, EngineError> {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
+        let is_torn = !is_blank(rest);
+        if is_torn {
+            self.check_torn_write(rest, sequence)?;
+        }
+        // The file may end within the padding of its last frame.
+        let mut last_frame = self.bytes[self.last..self.at.min(self.bytes.len())].to_vec();
+        last_frame.resize(self.at - self.last, 0);
+        Ok(Tail { last_frame, end: self.at(), is_torn })
+    }
+
+    fn check_torn_write(&self, rest: &[u8], sequence: u64) -> Result<(), EngineError> {
         if !self.may_be_torn_write(rest, sequence) {
             return Err(corrupt(&self.path, format!("frame {sequence} at byte {} is corrupt", self.at)));
         }
@@ -251,8 +280,7 @@ impl FrameReader {
 
     /// Whether a torn write can have left these bytes: its header or another of its sectors is still zero.
     fn may_be_torn_write(&self, rest: &[u8], sequence: u64) -> bool {
-        let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-        if is_zero(&rest[..rest.len().min(frame::HEADER_BYTES)]) {
+        if is_blank(&rest[..rest.len().min(frame::HEADER_BYTES)]) {
             return true;
         }
         let Some(header) = Header::read(rest).filter(|header| (header.salt, header.sequence) == (self.salt, sequence))
@@ -260,7 +288,6 @@ impl FrameReader {
             return false;
         };
         let Some(frame) = rest.get(..frame::HEADER_BYTES + header.bytes as usize) else { return true };
-        let (_, others) = frame.split_at(frame.len().min(SECTOR_BYTES - self.at % SECTOR_BYTES));
-        others.chunks(SECTOR_BYTES).any(is_zero)
+        blank_sectors(frame, self.at()) > header.blank_sectors
     }
 }

@@ -151,7 +151,7 @@ fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
 }
 
 #[test]
-fn a_file_that_ends_within_the_last_frame_was_being_written() {
+fn a_file_that_ends_within_a_frame_is_corrupt_only_if_that_frame_was_synced() {
     for cut in [1, 40, 100, 500, 1000, 3000] {
         let (dir, last) = journal_with_ten_rows(3000);
         let file = segments(dir.path()).pop().expect("a segment");
@@ -160,9 +160,46 @@ fn a_file_that_ends_within_the_last_frame_was_being_written() {
             .open(&file)
             .and_then(|file| file.set_len((last.end - 40 - cut) as u64))
             .expect("truncated");
+        let error = Journal::open(dir.path(), &[LOG, META]).expect_err("it was synced");
+        assert!(error.is_corruption() && error.to_string().contains(&file.display().to_string()), "{error}");
+        EndMark::open(dir.path()).and_then(|mark| mark.write(9)).expect("written");
         let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn tail is truncated");
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{cut}");
     }
+}
+
+#[test]
+fn zeros_in_a_value_hide_no_flipped_bit_and_no_torn_write() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
+    put(&journal, LOG, 0, &[&[0; 2048][..], &[b'v'; 1500]].concat());
+    drop(journal);
+    fs::remove_file(dir.path().join(end_mark::FILE)).expect("removed");
+    let file = segments(dir.path()).pop().expect("a segment");
+    let content = fs::read(&file).expect("readable");
+    for at in [1000, 3000] {
+        let mut flipped = content.clone();
+        flipped[at] ^= 4;
+        fs::write(&file, flipped).expect("written");
+        assert!(open(dir.path()).is_err_and(|error| error.is_corruption()), "{at}");
+    }
+    let mut torn = content;
+    torn[2560..3072].fill(0);
+    fs::write(&file, &torn).expect("written");
+    assert_eq!(keys(&open(dir.path()).expect("torn"), LOG), [0_u64; 0]);
+    assert!(fs::read(&file).expect("readable") == torn, "opening changes nothing");
+}
+
+#[test]
+fn the_first_write_after_a_start_writes_the_last_frame_again() {
+    let (dir, last) = journal_with_ten_rows(3000);
+    let journal = Journal::open(dir.path(), &[LOG, META]).expect("intact");
+    // As after a failed sync: the start has read the frame from the page cache, but the disk lacks it.
+    let file = OpenOptions::new().write(true).open(segments(dir.path()).pop().expect("a segment")).expect("there");
+    file.write_all_at(&vec![0; last.len()], last.start as u64).expect("written");
+    put(&journal, LOG, 10, b"acknowledged");
+    drop(journal);
+    assert_eq!(keys(&open(dir.path()).expect("no hole"), LOG), (0..=10).collect::<Vec<_>>());
 }
 
 #[test]
@@ -204,14 +241,16 @@ fn a_value_corrupted_while_the_journal_is_open_is_not_returned() {
 
 #[test]
 fn a_missing_segment_is_detected_unless_it_is_the_oldest() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let journal = open(dir.path()).expect("a fresh directory");
-    (0..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
-    drop(journal);
-    let middle = segments(dir.path()).swap_remove(1);
-    fs::remove_file(middle).expect("removed");
-    let error = open(dir.path()).expect_err("a gap");
-    assert!(error.is_corruption(), "{error}");
+    for position in [1, usize::MAX] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let journal = open(dir.path()).expect("a fresh directory");
+        (0..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
+        drop(journal);
+        let segments = segments(dir.path());
+        fs::remove_file(&segments[position.min(segments.len() - 1)]).expect("removed");
+        let error = open(dir.path()).expect_err("a gap");
+        assert!(error.is_corruption(), "{error}");
+    }
 }
 
 #[test]
@@ -221,7 +260,7 @@ fn a_segment_with_an_out_of_range_sequence_number_is_corrupt() {
         let segment = Segment::create(dir.path(), number, first).expect("a fresh directory");
         let mut frame = Vec::new();
         let row = Write::Put(LOG, vec![0; 8].into(), vec![b'v'; 5_000].into());
-        frame::encode(&mut frame, segment.salt(), first, &[row]).expect("small");
+        frame::encode(&mut frame, segment.salt(), first, segment::HEADER_BYTES as u64, &[row]).expect("small");
         segment.write(&frame, segment::HEADER_BYTES as u64).expect("written");
         let written = open(dir.path()).map(|journal| put(&journal, LOG, 1, b"v"));
         assert!(written.as_ref().is_err_and(EngineError::is_corruption), "{number} {first}: {written:?}");

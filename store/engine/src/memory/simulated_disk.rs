@@ -3,6 +3,7 @@
 //! Owns: the synced content of an in-memory engine, and the batches written since.
 //!
 //! - A crash keeps the synced content and a prefix of the later batches. It never splits or reorders batches.
+//!   RocksDB gives that only by its atomic flush, and `tests/crash` checks it on the real files.
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 

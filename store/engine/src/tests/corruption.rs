@@ -10,17 +10,14 @@ use crate::*;
 
 const KEYS: u32 = 2000;
 
-/// An engine's directory with `KEYS` keys: in an SST file if it is flushed, else in the write-ahead log.
-fn filled(flushed: bool) -> tempfile::TempDir {
+/// An engine's directory with `KEYS` keys, in an SST file.
+fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh directory");
     for key in 0..KEYS {
         let mut batch = Batch::new();
         batch.put(A, key.to_be_bytes().to_vec(), vec![b'v'; 100]);
         engine.write(batch, Durability::Buffered).expect("written");
-    }
-    if flushed {
-        engine.compact_range(&[A]).expect("flushed");
     }
     engine.sync().expect("synced");
     drop(engine);
@@ -66,11 +63,11 @@ fn expect_corruption(dir: &tempfile::TempDir, file: &Path, what: &str) {
 #[test]
 fn a_flipped_byte_anywhere_in_a_table_is_detected() {
     let bytes = {
-        let dir = filled(true);
+        let dir = filled();
         fs::metadata(files(&dir, "", ".sst").pop().expect("a table")).expect("there").len()
     };
     for part in 0..16 {
-        let dir = filled(true);
+        let dir = filled();
         let table = files(&dir, "", ".sst").pop().expect("a table");
         let at = (bytes - 1) * part / 15;
         flip(&table, at);
@@ -85,7 +82,7 @@ fn a_flipped_byte_anywhere_in_a_table_is_detected() {
 
 #[test]
 fn a_corrupt_data_block_is_reported_with_its_file_name() {
-    let dir = filled(true);
+    let dir = filled();
     let table = files(&dir, "", ".sst").pop().expect("a table");
     flip(&table, 50);
     expect_corruption(&dir, &table, "a data block");
@@ -93,7 +90,7 @@ fn a_corrupt_data_block_is_reported_with_its_file_name() {
 
 #[test]
 fn a_missing_or_truncated_table_is_detected() {
-    let dir = filled(true);
+    let dir = filled();
     let table = files(&dir, "", ".sst").pop().expect("a table");
     let whole = fs::read(&table).expect("readable");
     fs::write(&table, &whole[..whole.len() / 2]).expect("truncated");
@@ -104,7 +101,7 @@ fn a_missing_or_truncated_table_is_detected() {
 
 #[test]
 fn a_flipped_byte_in_the_manifest_is_detected() {
-    let dir = filled(true);
+    let dir = filled();
     let manifest = files(&dir, "MANIFEST", "").pop().expect("a manifest");
     flip(&manifest, 30);
     let error = open(&dir).expect_err("corrupt");
@@ -112,28 +109,35 @@ fn a_flipped_byte_in_the_manifest_is_detected() {
 }
 
 #[test]
-fn a_torn_tail_of_the_log_is_truncated_and_earlier_corruption_is_not() {
-    let whole = {
-        let dir = filled(false);
-        let log = files(&dir, "", ".log").pop().expect("a log");
-        fs::metadata(log).expect("there").len()
+fn without_the_file_current_no_database_is_created_over_the_tables() {
+    let dir = filled();
+    let tables = files(&dir, "", ".sst");
+    fs::remove_file(dir.path().join("CURRENT")).expect("removed");
+    for _ in 0..2 {
+        assert!(open(&dir).is_err());
+    }
+    assert_eq!(files(&dir, "", ".sst"), tables);
+}
+
+#[test]
+fn a_crash_leaves_the_batches_up_to_one_point_in_all_keyspaces() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = Options { write_buffer_bytes: 64 << 10, ..Options::default() };
+    let engine = Engine::open(dir.path(), &[A, B], &options).expect("a fresh directory");
+    for key in 0..KEYS {
+        let mut batch = Batch::new();
+        batch.put(A, key.to_be_bytes().to_vec(), vec![b'v'; 1000]);
+        batch.put(B, "last", key.to_be_bytes().to_vec());
+        engine.write(batch, Durability::Buffered).expect("written");
+    }
+    assert!(files(&dir, "", ".log").iter().all(|wal| fs::metadata(wal).map_or(0, |wal| wal.len()) == 0));
+    // A second, read-only instance sees only the files. A flush or a compaction may replace them meanwhile.
+    let read = || {
+        let files = Engine(Kind::Rocks(Rocks::open_verified(dir.path(), &[A, B], &options)?));
+        Ok::<_, EngineError>((files.rows(A)?, files.get(B, b"last")?))
     };
-    for cut in [1, 7, 60, 121] {
-        let dir = filled(false);
-        let log = files(&dir, "", ".log").pop().expect("a log");
-        let file = fs::OpenOptions::new().write(true).open(&log).expect("there");
-        file.set_len(whole - cut).expect("truncated");
-        let keys = open(&dir).and_then(|engine| read_all(&engine)).expect("a torn tail is truncated");
-        assert!((KEYS - 3..KEYS).contains(&keys), "{cut} bytes truncated: {keys} keys");
-    }
-    for part in 0..8 {
-        let dir = filled(false);
-        let log = files(&dir, "", ".log").pop().expect("a log");
-        let at = whole * part / 10 + 3;
-        flip(&log, at);
-        let error = open(&dir).and_then(|engine| read_all(&engine)).expect_err("corrupt");
-        assert!(error.is_corruption(), "byte {at} of {whole}: {error}");
-        let name = log.file_name().and_then(|name| name.to_str()).expect("text");
-        assert!(error.to_string().contains(name), "byte {at} of {whole}: {error}");
-    }
+    let (rows, last) = std::iter::repeat_with(read).take(100).find_map(Result::ok).expect("a consistent view");
+    assert!(rows.len() > 100, "full memtables were flushed");
+    assert_eq!(rows.last().map(|(key, _)| &key[..]), last.as_deref());
+    assert_eq!(last.as_deref(), Some(&u32::try_from(rows.len() - 1).expect("few").to_be_bytes()[..]));
 }

@@ -37,18 +37,18 @@ pub(crate) async fn raise_if_due(core: &Core) {
     }
 }
 
-/// The next version, if all members already run it and no release is skipped. A new cluster has no `version` yet.
+/// The next version, if all members already run it and no release is skipped. A single member may skip releases.
+/// A new cluster has no `version` yet.
 fn due(version: Option<Release>, members: &[MemberRelease]) -> Option<Release> {
     let reported = |member: &MemberRelease| member.release.filter(|_| member.is_connected);
     let releases: Option<Vec<Release>> = members.iter().map(reported).collect();
-    releases?
-        .into_iter()
-        .min()
-        .filter(|least| version.is_none_or(|version| (least.previous()..*least).contains(&version)))
+    let least = releases?.into_iter().min()?;
+    let oldest = if members.len() == 1 { Release::FIRST } else { least.previous() };
+    version.is_none_or(|version| (oldest..least).contains(&version)).then_some(least)
 }
 
 async fn raise(core: &Core, version: Release) {
-    let proposal = Proposal::cluster(ClusterCommand::Version(version));
+    let proposal = Proposal::cluster(&ClusterCommand::Version(version));
     match timeout(core.request_timeout(), core.raft.propose(proposal.into_bytes())).await {
         Ok(Ok(_)) => info!(%version, "raised the cluster's version, since all members run this release"),
         // These errors are temporary, and the next tick tries again.
@@ -96,7 +96,9 @@ mod tests {
         assert_eq!(due(Some(SECOND), &[member("", Some(SECOND), true)]), None, "it is there already");
         assert_eq!(due(Some(SECOND), &[member("", Some(FIRST), true)]), None, "it never decreases");
         assert_eq!(due(None, &[member("", Some(FIRST), true)]), Some(FIRST), "a new cluster records its version");
-        assert_eq!(due(Some(FIRST), &[member("", Some(Release::new(0, 6)), true)]), None, "it skips no release");
+        let third = (Some(Release::new(0, 6)), true);
+        assert_eq!(all(&[third, third]), None, "a cluster skips no release");
+        assert_eq!(all(&[third]), third.0, "a single member does");
     }
 
     proptest! {

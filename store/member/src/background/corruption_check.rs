@@ -1,119 +1,288 @@
-//! Compares the data of all members.
+//! Compares the state of all members: keys, history, leases, users and the CA log.
 //!
-//! Source: etcd `server/etcdserver/corrupt.go`, `PeriodicCheck`.
-//!
-//! - The leader regularly queries all members for the hash of their keys and history at one revision. All members apply
-//!   the same log, so a different hash means that a member has lost or changed data without a checksum error.
-//! - The alarm CORRUPT names that member. Until an operator disarms it, keys can be read but not written.
-//! - The hash that most members have is taken to be right. In a tie between all members, the leader's hash is.
-//! - A member that does not respond, or has compacted more, is compared the next time.
+//! - The leader proposes a hash command for each range of the state, and asks each member for its hash. All members
+//!   apply the same log, so a different hash means that one has lost or changed data without a checksum error.
+//! - A pass over all ranges begins when a member has started or become the leader, and at the configured interval.
+//! - The leader pauses after each range, so that no member hashes for more than a fiftieth of the time.
+//! - A member that differs from an agreeing majority of the voters is told to repair itself.
+//! - Without such a majority, the hash that most voters have is taken to be right, and in a tie the leader's. The alarm
+//!   CORRUPT names the others. Until an operator disarms it, keys can be read but not written. Source: etcd
+//!   `server/etcdserver/corrupt.go`, `PeriodicCheck`.
+//! - A member that does not respond, for example because it lags, decides nothing, and is compared in the next pass.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use proto::member::{HashRequest, HashResponse};
-use raft::{Member, MemberId};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proto::member::{CallHeader, DoubtStateRequest, HashStateRequest, HashStateResponse};
+use raft::{Member, MemberId, Role};
 use store::{Alarm, AlarmChange, AlarmKind, Command};
-use tokio::time::sleep;
-use tonic::{Request, Status};
-use tracing::{debug, error, warn};
-use types::Revision;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tracing::{debug, error, info};
+use types::Release;
 
-use crate::{auth::caller::Caller, core::Core};
+use crate::{
+    auth::caller::Caller,
+    core::Core,
+    state_machine::{
+        ApplyResult,
+        command::{ClusterCommand, Proposal},
+        state_hash::{RangeHash, hash_range},
+    },
+};
 
-/// How long a member may take to read all of its keys.
-const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
+/// The first cluster version at which members compare and repair their states.
+pub(crate) const SINCE: Release = Release::new(0, 6);
+/// How often the leader checks whether a pass is due.
+const TICK: Duration = Duration::from_millis(250);
+/// The shortest time from a pass that has left a member out to the next one.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// A pause is this many times as long as the slowest member has hashed. With the cost of the command itself, that is
+/// less than 2 % of a core.
+const PAUSE_FACTOR: u32 = 60;
 
-/// Compares all members at the configured interval while this one is the leader.
-pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
+/// Each member that is connected, with the ID of its boot. This member has none.
+type Boots = BTreeMap<MemberId, Option<u64>>;
+
+/// Compares all members whenever that is due, while this one is the leader.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut compared = Boots::new();
+    let mut last_pass = Instant::now();
     loop {
-        sleep(interval).await;
-        if core.raft.leadership().borrow().is_ready_leader
-            && let Err(status) = compare(&core).await
-        {
-            warn!(error = status.message(), "cannot compare the data of the members, will try again");
+        sleep(TICK).await;
+        core.standing.release_stale();
+        let leadership = *core.raft.leadership().borrow();
+        if !leadership.is_ready_leader || core.version() < SINCE {
+            continue;
+        }
+        if core.raft.members().len() == 1 {
+            core.standing.confirm(leadership.term);
+            continue;
+        }
+        let mut boots = connected(&core);
+        let is_known = |(member, boot): (&MemberId, &Option<u64>)| compared.get(member) == Some(boot);
+        let is_current = core.standing.is_confirmed(leadership.term) && boots.iter().all(is_known);
+        if is_current && last_pass.elapsed() < core.config.corrupt_check_interval {
+            continue;
+        }
+        let mut pass =
+            Pass { core: &core, term: leadership.term, members: boots.keys().copied().collect(), debt: Duration::ZERO };
+        if let Err(status) = pass.run().await {
+            debug!(error = status.message(), "cannot compare the state of the members, will try again");
+            pass.members.clear();
+        }
+        let is_complete = pass.members.len() == boots.len();
+        boots.retain(|member, _| pass.members.contains(member));
+        compared = boots;
+        last_pass = Instant::now();
+        core.standing.is_awaited.store(false, Relaxed);
+        sleep(if is_complete { pass.debt } else { pass.debt.max(RETRY_PAUSE) }).await;
+    }
+}
+
+fn connected(core: &Core) -> Boots {
+    let has_responded =
+        |other: &raft::Progress| other.last_contact.is_some_and(|age| age < core.config.election_timeout);
+    let others = core.raft.progress().into_iter().filter(has_responded);
+    others.map(|other| (other.member, other.boot_id)).chain([(core.member, None)]).collect()
+}
+
+/// One comparison of all ranges.
+struct Pass<'a> {
+    core: &'a Core,
+    term: u64,
+    /// The members that have had the right hash in each range so far.
+    members: BTreeSet<MemberId>,
+    /// The pause that is still to be made.
+    debt: Duration,
+}
+
+impl Pass<'_> {
+    async fn run(&mut self) -> Result<(), Status> {
+        let started = Instant::now();
+        let mut from = Bytes::new();
+        loop {
+            from = self.compare_range(from).await?;
+            if from.is_empty() {
+                self.core.standing.confirm(self.term);
+                let members = self.members.len();
+                info!(members, elapsed_ms = started.elapsed().as_millis(), "the members have the same state");
+                return Ok(());
+            }
+            // A member that waits for its repair cannot vote, so the pauses are made afterwards.
+            if !self.core.standing.is_awaited.load(Relaxed) {
+                sleep(std::mem::take(&mut self.debt)).await;
+            }
+        }
+    }
+
+    /// Returns where the next range begins. Fails unless a majority of the voters agrees with this member.
+    async fn compare_range(&mut self, from: Bytes) -> Result<Bytes, Status> {
+        let core = self.core;
+        let index = self.propose(from).await?;
+        let members = core.raft.members();
+        let hashes = self.collect(&members, index).await;
+        if core.raft.term() != self.term || !hashes.contains_key(&core.member) {
+            return Err(Status::aborted("this member is no longer the leader, or has no hash"));
+        }
+        let voters: BTreeSet<_> = members.iter().filter(|one| one.role == Role::Voter).map(|one| one.id).collect();
+        let verdict = judge(core.member, &voters, &hashes);
+        let reason = |whose: &str| format!("at entry {index}, its state differed from that of {whose}");
+        match &verdict {
+            Verdict::Majority(outvoted) => self.doubt(&members, outvoted, &reason("the majority"), true).await,
+            Verdict::Plurality(corrupt) => {
+                self.doubt(&members, corrupt, &reason("others, and no majority agreed"), false).await;
+                raise_alarms(core, corrupt).await?;
+            }
+            Verdict::Undecided(all) => {
+                self.doubt(&members, all, &reason("another member, and too few responded"), false).await
+            }
+        }
+        let own = &hashes[&core.member];
+        self.members.retain(|member| hashes.get(member) == Some(own));
+        if 2 * self.members.intersection(&voters).count() <= voters.len() {
+            return Err(Status::aborted("no majority agrees with this member"));
+        }
+        Ok(own.next.clone())
+    }
+
+    /// Returns the index of the command.
+    async fn propose(&self, from: Bytes) -> Result<u64, Status> {
+        let applied = self.core.replicate(Proposal::cluster(&ClusterCommand::Hash(from)), None).await;
+        match applied.map_err(|error| Status::unavailable(error.to_string()))? {
+            ApplyResult::Cluster { index, .. } => Ok(index),
+            _ => Err(Status::internal("the command has the result of another one")),
+        }
+    }
+
+    /// The hashes of those members of this pass that respond.
+    async fn collect(&mut self, members: &[Member], index: u64) -> BTreeMap<MemberId, RangeHash> {
+        let asked: Vec<_> = members.iter().filter(|member| self.members.contains(&member.id)).collect();
+        let responses = join_all(asked.iter().map(|member| hash_of(self.core, member, index))).await;
+        let mut slowest = Duration::ZERO;
+        let mut hashes = BTreeMap::new();
+        for (member, response) in asked.into_iter().zip(responses) {
+            match response {
+                Ok(HashStateResponse { hash, next, elapsed_us }) => {
+                    slowest = slowest.max(Duration::from_micros(elapsed_us).min(self.core.request_timeout()));
+                    hashes.insert(member.id, RangeHash { hash, next });
+                }
+                Err(status) => debug!(member = %member.id, error = status.message(), "cannot get the hash of a member"),
+            }
+        }
+        self.debt += slowest * PAUSE_FACTOR;
+        hashes
+    }
+
+    /// Tells the `doubted` members. This member is the last, since it stops if it is outvoted.
+    async fn doubt(&self, members: &[Member], doubted: &[MemberId], reason: &str, is_outvoted: bool) {
+        let core = self.core;
+        for member in members.iter().filter(|member| doubted.contains(&member.id)) {
+            error!(member = %member.id, name = member.node.name, reason, "the state of a member differs");
+            let Some(mut peers) = core.connections.to(member).filter(|_| member.id != core.member) else { continue };
+            let request =
+                DoubtStateRequest { header: Some(header(core, member)), reason: reason.to_owned(), is_outvoted };
+            // If the call fails, the next pass finds the member again.
+            drop(timeout(core.request_timeout(), peers.doubt_state(request)).await);
+        }
+        if doubted.contains(&core.member) {
+            core.standing.doubt(reason.to_owned(), is_outvoted);
         }
     }
 }
 
-/// Compares all members once, and raises the alarm for each that differs.
-async fn compare(core: &Core) -> Result<(), Status> {
-    core.wait_for_read_index().await?;
-    let at = core.view.revision();
-    let own = hash_local(core, Some(at)).await?;
-    let mut hashes = BTreeMap::from([(core.member, own)]);
-    let members = core.raft.members();
-    for member in members.iter().filter(|member| member.id != core.member) {
-        match hash_remote(core, member, at).await {
-            Ok(hash) => drop(hashes.insert(member.id, hash)),
-            Err(status) => debug!(member = %member.id, error = status.message(), "cannot compare the data of a member"),
+fn header(core: &Core, recipient: &Member) -> CallHeader {
+    CallHeader { cluster: core.cluster.0, sender: core.member.0, recipient: recipient.id.0 }
+}
+
+async fn hash_of(core: &Core, member: &Member, index: u64) -> Result<HashStateResponse, Status> {
+    let hashing = async {
+        if member.id == core.member {
+            return hash_local(core, index).await;
         }
-    }
-    for member in differing(core.member, members.len(), &hashes) {
+        let mut peers = core.connections.to(member).ok_or_else(|| Status::unavailable("cannot connect to it"))?;
+        Ok(peers.hash_state(HashStateRequest { header: Some(header(core, member)), index }).await?.into_inner())
+    };
+    timeout(core.request_timeout(), hashing).await.map_err(|_| Status::deadline_exceeded("no response in time"))?
+}
+
+/// Hashes this member's state as the command at `index` demands. Waits until that entry is applied.
+pub(crate) async fn hash_local(core: &Core, index: u64) -> Result<HashStateResponse, Status> {
+    let pinned = core.standing.take_pinned(index).await;
+    let pinned = pinned.ok_or_else(|| Status::not_found("the state of that entry is gone"))?;
+    let started = Instant::now();
+    let hashing = move |_: &store::View| Ok(hash_range(pinned.snapshot.get(), &pinned.from)?);
+    let RangeHash { hash, next } = core.scan_as(&store::Principal::Trusted, hashing).await?;
+    Ok(HashStateResponse { hash, next, elapsed_us: started.elapsed().as_micros().try_into().unwrap_or(u64::MAX) })
+}
+
+async fn raise_alarms(core: &Core, members: &[MemberId]) -> Result<(), Status> {
+    for member in members {
         let alarm = Alarm { member: member.0, kind: AlarmKind::Corrupt };
-        if core.view.alarms().contains(&alarm) {
-            continue;
+        if !core.view.alarms().contains(&alarm) {
+            let command = Command::Alarm(AlarmChange { alarm, raised: true });
+            core.propose(&command, &Caller::ControlPlane, &core.config.store).await?;
         }
-        error!(%member, revision = %at, "the data of this member differs from that of the others: replace the member");
-        let command = Command::Alarm(AlarmChange { alarm, raised: true });
-        core.propose(&command, &Caller::ControlPlane, &core.config.store).await?;
     }
     Ok(())
 }
 
-/// Hashes this member's data up to a revision.
-pub(crate) async fn hash_local(core: &Core, at: Option<Revision>) -> Result<HashResponse, Status> {
-    let history = core.view.complete_history(at).await;
-    let hash = core.scan_as(&store::Principal::Trusted, move |_| history.hash_keys()).await?;
-    Ok(HashResponse { compact_revision: hash.compacted, hash: hash.hash })
+/// What the hashes of one range show. Each variant has the members whose state is doubted.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    /// A majority of the voters agrees.
+    Majority(Vec<MemberId>),
+    /// All voters have responded, and no majority agrees.
+    Plurality(Vec<MemberId>),
+    /// The voters that have not responded would decide. If the others differ, all of them are doubted.
+    Undecided(Vec<MemberId>),
 }
 
-async fn hash_remote(core: &Core, member: &Member, at: Revision) -> Result<HashResponse, Status> {
-    let mut peers = core.connections.to(member).ok_or_else(|| Status::unavailable("cannot connect to the member"))?;
-    let mut request = Request::new(HashRequest { revision: at.get() });
-    request.set_timeout(RESPONSE_TIMEOUT);
-    Ok(peers.hash(request).await?.into_inner())
-}
-
-/// The members whose hash differs from the majority's; in a tie, from the leader's.
-fn differing(leader: MemberId, members: usize, hashes: &BTreeMap<MemberId, HashResponse>) -> Vec<MemberId> {
-    let Some(own) = hashes.get(&leader) else { return Vec::new() };
-    let comparable = || hashes.iter().filter(|(_, hash)| hash.compact_revision == own.compact_revision);
-    let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-    for (_, hash) in comparable() {
-        *counts.entry(hash.hash).or_default() += 1;
+fn judge<H: Ord>(leader: MemberId, voters: &BTreeSet<MemberId>, hashes: &BTreeMap<MemberId, H>) -> Verdict {
+    let votes = |hash: &H| voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
+    let Some(best) = hashes.values().max_by_key(|hash| (votes(hash), hashes.get(&leader) == Some(hash))) else {
+        return Verdict::Undecided(Vec::new());
+    };
+    let differing: Vec<_> = hashes.iter().filter(|(_, hash)| *hash != best).map(|(member, _)| *member).collect();
+    if 2 * votes(best) > voters.len() {
+        Verdict::Majority(differing)
+    } else if voters.iter().all(|voter| hashes.contains_key(voter)) {
+        Verdict::Plurality(differing)
+    } else {
+        Verdict::Undecided(hashes.keys().copied().filter(|_| !differing.is_empty()).collect())
     }
-    let best = counts.iter().max_by_key(|(hash, count)| (**count, **hash == own.hash));
-    let is_conclusive = |count: usize| 2 * count > members || comparable().count() == members;
-    let majority = best.filter(|(_, count)| is_conclusive(**count)).map(|(hash, _)| *hash);
-    let Some(majority) = majority else { return Vec::new() };
-    comparable().filter(|(_, hash)| hash.hash != majority).map(|(member, _)| *member).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
-    /// The compacted revision and the hash of each member, the leader first.
-    type Hashes = &'static [(i64, u32)];
+    use super::{Verdict::*, *};
 
     #[test]
-    fn members_that_differ_from_the_majority_are_found() {
-        let cases: [(&str, usize, Hashes, &[u64]); 9] = [
-            ("all have the same", 3, &[(0, 7), (0, 7), (0, 7)], &[]),
-            ("one has not", 3, &[(0, 7), (0, 8), (0, 7)], &[2]),
-            ("the leader has not", 3, &[(0, 8), (0, 7), (0, 7)], &[1]),
-            ("one against the leader", 2, &[(0, 7), (0, 9)], &[2]),
-            ("one against the leader, and one is down", 3, &[(0, 7), (0, 9)], &[]),
-            ("two against one, and one is down", 4, &[(0, 7), (0, 9), (0, 9)], &[]),
-            ("two against two", 4, &[(0, 7), (0, 9), (0, 9), (0, 7)], &[2, 3]),
-            ("it has compacted more", 3, &[(0, 7), (5, 9), (0, 7)], &[]),
-            ("the leader is alone", 1, &[(0, 7)], &[]),
+    fn only_a_majority_of_the_voters_outvotes_a_member() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<Vec<_>>();
+        // The hashes begin with that of the leader. Members beyond the number of voters are learners.
+        let cases: [(&str, u64, &[u32], Verdict); 11] = [
+            ("all have the same", 3, &[7, 7, 7], Majority(ids(&[]))),
+            ("one has not", 3, &[7, 8, 7], Majority(ids(&[2]))),
+            ("the leader has not", 3, &[8, 7, 7], Majority(ids(&[1]))),
+            ("two of five have not", 5, &[8, 9, 7, 7, 7], Majority(ids(&[1, 2]))),
+            ("learners have no vote", 1, &[7, 8, 8], Majority(ids(&[2, 3]))),
+            ("one against the leader", 2, &[7, 9], Plurality(ids(&[2]))),
+            ("all differ", 3, &[7, 8, 9], Plurality(ids(&[2, 3]))),
+            ("two against two", 4, &[7, 9, 9, 7], Plurality(ids(&[2, 3]))),
+            ("one against the leader, and one is down", 3, &[7, 9], Undecided(ids(&[1, 2]))),
+            ("two against one, and one is down", 4, &[7, 9, 9], Undecided(ids(&[1, 2, 3]))),
+            ("only the leader has responded", 3, &[7], Undecided(ids(&[]))),
         ];
-        for (what, count, hashes, expected) in cases {
-            let members = (1..).map(MemberId);
-            let hashes = hashes.iter().map(|&(compacted, hash)| HashResponse { compact_revision: compacted, hash });
-            let differing = differing(MemberId(1), count, &members.zip(hashes).collect());
-            assert_eq!(differing, expected.iter().copied().map(MemberId).collect::<Vec<_>>(), "{what}");
+        for (what, voters, hashes, expected) in cases {
+            let voters = (1..=voters).map(MemberId).collect();
+            let hashes = (1..).map(MemberId).zip(hashes).collect();
+            assert_eq!(judge(MemberId(1), &voters, &hashes), expected, "{what}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Watches the space of the store: updates the alarm, compacts the mesh's history early, and reclaims the space of
-//! compacted history.
+//! Watches the space of the store: updates the alarm, shortens the log, compacts the mesh's history early, and reclaims
+//! the space of compacted history.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -36,6 +36,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         if let Err(error) = space.measure() {
             warn!(%error, "cannot measure the space of the store");
         }
+        core.raft.set_disk_short(space.is_disk_short());
         if let Err(error) = core.update_space_alarm().await {
             warn!(error = error.message(), "cannot raise or clear the alarm NOSPACE, will try again");
         }

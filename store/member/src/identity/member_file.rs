@@ -14,7 +14,6 @@ use raft::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
 use super::foreign_data;
-use crate::durable_file::write_durably;
 
 /// The file's name in a data directory.
 const FILE: &str = "member.json";
@@ -140,8 +139,10 @@ impl Identity {
 
     /// Writes the file, or replaces it.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<(), IdentityError> {
-        let write = || write_durably(data_dir, FILE, (serde_json::to_string_pretty(self)? + "\n").as_bytes());
-        write().map_err(|source| IdentityError::Io { path: data_dir.join(FILE), source })
+        let path = data_dir.join(FILE);
+        let write =
+            || durable::write(&path, (serde_json::to_string_pretty(self)? + "\n").as_bytes(), durable::PRIVATE_FILE);
+        write().map_err(|source| IdentityError::Io { path, source })
     }
 }
 

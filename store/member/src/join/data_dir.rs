@@ -14,7 +14,6 @@ use zeroize::Zeroizing;
 
 use crate::{
     config::Config,
-    durable_file::write_durably,
     identity::member_file::{Identity, IdentityError},
 };
 
@@ -112,7 +111,7 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
     }
     let nonce: [u8; NONCE_BYTES] = rand::random();
     // Only the owner may read the nonce, because together with the join token it gives access to the cluster's keys.
-    write_durably(data_dir, NONCE_FILE, &nonce).map_err(|source| JoinError::Io { path, source })?;
+    durable::write(&path, &nonce, durable::PRIVATE_FILE).map_err(|source| JoinError::Io { path, source })?;
     Ok(nonce)
 }
 
@@ -167,8 +166,7 @@ pub fn wire_ca(keys: &CaKeys) -> pb::IssuingCa {
 }
 
 fn make_private(path: &Path) -> Result<(), JoinError> {
-    use std::os::unix::fs::DirBuilderExt;
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let made = durable::create_dir(path, durable::PRIVATE_DIR);
     made.map_err(|source| JoinError::Io { path: path.to_owned(), source })
 }
 

@@ -6,9 +6,9 @@
 //! - Join tokens that are unused in the snapshot may have been used since. So they are revoked.
 
 use std::{
-    fs::{self, DirBuilder, File, TryLockError},
+    fs::{self, File, TryLockError},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -93,7 +93,7 @@ pub async fn restore_checkpoint(
 ) -> Result<RestoreSummary, SnapshotError> {
     kvs.sort_by_key(|kv| kv.mod_revision);
     let load = move |staged: &Config| {
-        let state = open_state(staged.data_dir.join(STATE)).map_err(member_error)?.engine();
+        let state = open_state(&staged.data_dir.join(STATE)).map_err(member_error)?.engine();
         ca_log.restore(&state, Time::now()).map_err(|error| member_error(error.into()))?;
         staged.workload_ca_keys().import(&ca_keys).map_err(|error| member_error(error.into()))?;
         let mut loader = Loader::new(&state)?;
@@ -161,10 +161,11 @@ fn load(
 ) -> Result<LoadStats, SnapshotError> {
     let verified = |bytes| progress(RestoreProgress::Verified(bytes));
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
-    let state = open_state(staged.data_dir.join(STATE)).map_err(member_error)?.engine();
+    let state = open_state(&staged.data_dir.join(STATE)).map_err(member_error)?.engine();
     check_release(source.meta()?.release)?;
     let loaded = load_snapshot(&source, &state, restore.bump_revision, progress)?;
     CaLog::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
+    state.sync()?;
     if let Some(keys) = &restore.ca_keys {
         staged.workload_ca_keys().import(keys).map_err(|error| member_error(error.into()))?;
     }
@@ -200,7 +201,7 @@ impl StagingDir {
         let mut name = data_dir.file_name().ok_or_else(|| SnapshotError::NotEmpty(data_dir.to_owned()))?.to_owned();
         name.push(".restoring");
         let dir = data_dir.with_file_name(name);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        let made = durable::create_dir(&dir, durable::PRIVATE_DIR);
         let lock = made.and_then(|()| File::open(&dir)).map_err(io_error(&dir))?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -214,11 +215,9 @@ impl StagingDir {
     /// Renames the directory to the data directory.
     fn finish(mut self) -> Result<(), SnapshotError> {
         let Self { data_dir, dir, finished, .. } = &mut self;
-        let sync = |path: &Path| File::open(path).and_then(|directory| directory.sync_all()).map_err(io_error(path));
-        sync(dir)?;
-        fs::rename(dir, &*data_dir).map_err(io_error(&*data_dir))?;
+        durable::sync_dir(dir).and_then(|()| durable::rename(dir, data_dir)).map_err(io_error(&*data_dir))?;
         *finished = true;
-        sync(parent(data_dir))
+        Ok(())
     }
 }
 
@@ -232,14 +231,10 @@ impl Drop for StagingDir {
     }
 }
 
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 /// Whether a directory is on another file system than its parent.
 fn is_mount_point(path: &Path) -> io::Result<bool> {
     match path.metadata() {
-        Ok(dir) => Ok(dir.dev() != parent(path).metadata()?.dev()),
+        Ok(dir) => Ok(dir.dev() != durable::parent(path).metadata()?.dev()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }

@@ -36,22 +36,22 @@ impl PeerDialer {
 
     /// A channel that connects on first use, and reconnects when necessary. It tries the addresses in order. With
     /// `None` it accepts any member.
-    pub(crate) fn channel(&self, to: Option<MemberId>, addresses: &[String]) -> Channel {
+    pub(crate) fn channel(&self, to: Option<MemberId>, addresses: &[String], class: ConnectionClass) -> Channel {
         let addresses: Vec<Uri> = addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let traffic = Arc::clone(&self.traffic);
         let connector = PeerConnector { security: self.security.clone(), to, addresses, traffic };
         // The connector dials the member's real addresses. This placeholder URL appears only as `:authority`.
-        raft::tune_endpoint(Endpoint::from_static("https://member"), &self.config)
+        raft::tune_endpoint(Endpoint::from_static("https://member"), &self.config, class)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().connect()))
     }
 }
 
 impl raft::Dialer for PeerDialer {
-    fn dial(&self, member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
+    fn dial(&self, member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
         if node.peer_urls.is_empty() {
             return Err("the member has no peer URL yet".into());
         }
-        Ok(self.channel(Some(member), &node.peer_urls))
+        Ok(self.channel(Some(member), &node.peer_urls, class))
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn find_own_id(
 ) -> Result<(ClusterId, MemberId), ServerError> {
     let dialer = PeerDialer::new(security.clone(), raft::Config::new(ClusterId(0), MemberId(0)), Arc::default());
     for addresses in others {
-        let mut peers = PeersClient::new(dialer.channel(None, addresses));
+        let mut peers = PeersClient::new(dialer.channel(None, addresses, raft::ConnectionClass::Log));
         let responding = peers.list_members(ListMembersRequest { peer_urls: own_urls.to_vec() });
         let response = match timeout(RESPONSE_TIMEOUT, responding).await {
             Ok(Ok(response)) => response.into_inner(),

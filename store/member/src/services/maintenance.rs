@@ -48,6 +48,16 @@ impl Maintenance for MaintenanceService {
         let on_disk = core.space.disk_bytes().map_err(|error| database_failed(&error))?.max(in_use);
         let no_leader = raft.leader.is_none().then(|| "etcdserver: no leader".to_owned());
         let low_disk = core.space.has_stepped_aside().then(|| "etcdserver: the disk is nearly full".to_owned());
+        let kept = self.state.databases().and_then(|databases| databases.kept_damage().ok()?);
+        let repaired = kept.map(|(dir, reason)| {
+            format!(
+                "etcdserver: damaged state: {reason}. The member has repaired it; delete {} to clear this",
+                dir.display()
+            )
+        });
+        // Only the leader learns when a mismatch has ended.
+        let dispute = core.standing.dispute().filter(|_| raft.leader == Some(core.member));
+        let dispute = dispute.map(|reason| format!("etcdserver: damaged state: {reason}"));
         let alarms = core.view.alarms().into_iter().map(alarm_text);
         Ok(Response::new(pb::StatusResponse {
             header: Some(core.header(core.view.revision())),
@@ -57,7 +67,7 @@ impl Maintenance for MaintenanceService {
             raft_index: raft.commit_index,
             raft_term: raft.term,
             raft_applied_index: raft.applied_index,
-            errors: no_leader.into_iter().chain(low_disk).chain(alarms).collect(),
+            errors: no_leader.into_iter().chain(low_disk).chain(repaired).chain(dispute).chain(alarms).collect(),
             db_size_in_use: bytes(in_use),
             is_learner: core.raft.is_learner(),
             storage_version: format!("{}.0", etcd_minor(core.version())),

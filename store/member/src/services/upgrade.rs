@@ -42,7 +42,7 @@ impl Upgrade for UpgradeService {
         let newest = self.0.member_releases().iter().filter_map(|member| member.release).max();
         let upgraded = self.0.require_version(newest.unwrap_or(Release::CURRENT));
         upgraded.map_err(|error| replicate_error(&error.into()))?;
-        let replicating = self.0.replicate(Proposal::cluster(ClusterCommand::Probe), None);
+        let replicating = self.0.replicate(Proposal::cluster(&ClusterCommand::Probe), None);
         let result = timeout(self.0.request_timeout(), replicating).await.map_err(|_elapsed| timed_out())?;
         match result.map_err(|error| replicate_error(&error))? {
             ApplyResult::Cluster { index, version } => {

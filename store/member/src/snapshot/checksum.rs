@@ -16,7 +16,7 @@ use crate::snapshot::SnapshotError;
 pub(crate) const DIGEST_BYTES: usize = 32;
 const SECTOR_BYTES: u64 = 512;
 /// Bytes that are read at a time.
-pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whether a file of this length ends with a checksum.
 pub(crate) fn has_checksum(bytes: u64) -> bool {
@@ -42,7 +42,7 @@ fn compare(mut file: &File, bytes: u64, on_progress: &mut impl FnMut(u64)) -> io
 }
 
 /// Computes the checksum of everything that `from` returns.
-pub(crate) fn digest(mut from: impl Read, on_progress: &mut impl FnMut(u64)) -> io::Result<Digest> {
+fn digest(mut from: impl Read, on_progress: &mut impl FnMut(u64)) -> io::Result<Digest> {
     let mut sha = Context::new(&SHA256);
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;

@@ -2,7 +2,7 @@
 //!
 //! Source: etcd `server/storage/schema`, `server/storage/mvcc/revision.go`, `server/lease/leasepb`.
 
-use std::{fs::File, time::Duration};
+use std::{io::Write, time::Duration};
 
 use bbolt::Writer;
 use bytes::Bytes;
@@ -236,7 +236,7 @@ pub(crate) fn owned(bytes: &[u8]) -> Bytes {
 
 /// Writes one bucket. `entries` are in the order of their keys.
 pub(super) fn write_bucket(
-    writer: &mut Writer<File>,
+    writer: &mut Writer<impl Write>,
     name: &str,
     entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
 ) -> Result<(), SnapshotError> {

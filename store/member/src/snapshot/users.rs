@@ -2,7 +2,7 @@
 //!
 //! Source: etcd `server/storage/schema/auth.go`, `auth_users.go`, `auth_roles.go`.
 
-use std::fs::File;
+use std::io::Write;
 
 use bbolt::Writer;
 use prost::Message;
@@ -30,7 +30,7 @@ const ENABLED: &str = "authEnabled";
 const REVISION: &str = "authRevision";
 
 /// Writes users and roles.
-pub(crate) fn write(auth: &Auth, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
+pub(crate) fn write(auth: &Auth, writer: &mut Writer<impl Write>) -> Result<(), SnapshotError> {
     let enabled = vec![u8::from(auth.is_enabled())];
     write_bucket(writer, AUTH, [(ENABLED, enabled), (REVISION, auth.revision().to_be_bytes().to_vec())])?;
     write_bucket(writer, ROLES, auth.roles().map(|role| (&role.name, role_record(role).encode_to_vec())))?;

@@ -1,17 +1,19 @@
 //! Writes a member's state to a snapshot.
+//!
+//! - The state is read twice, because the file's first pages describe the rest. So a snapshot can be sent without a
+//!   copy on the member's disk, which would be many times larger than the compressed state.
 
 use std::{
-    fs,
-    fs::File,
-    io,
-    io::{Seek, SeekFrom, Write},
+    io::{self, Write},
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use bbolt::Writer;
+use aws_lc_rs::digest::{Context, SHA256};
+use bbolt::{Layout, Writer};
 use ca::CaLog;
+use durable::{PRIVATE_FILE, PendingFile};
 use engine::{EngineDir, Read, Snapshot};
 use raft::{Member, Role};
 use serde_json::json;
@@ -23,13 +25,7 @@ use super::format::write_bucket;
 use crate::{
     ETCD_API_VERSION,
     core::Core,
-    snapshot::{
-        SnapshotError,
-        checksum::{DIGEST_BYTES, digest},
-        format,
-        format::meta,
-        io_error, users,
-    },
+    snapshot::{SnapshotError, checksum::DIGEST_BYTES, format, format::meta, io_error, users},
     state_machine::version_of,
 };
 
@@ -55,14 +51,15 @@ impl SnapshotInfo {
     }
 }
 
-/// Writes the current state without a checksum. Returns the file and its length. Waits while the keys of a large lease
-/// are being deleted. Stops early if `stop` is cancelled.
-pub(crate) fn write(
+/// Writes the current state and its checksum to the writer that `out` creates. `out` gets the length without the
+/// checksum, which is also returned. Waits while the keys of a large lease are being deleted. Stops early if `stop` is
+/// cancelled.
+pub(crate) fn write<W: Write>(
     engine_dir: &EngineDir,
     info: &SnapshotInfo,
     stop: &CancellationToken,
-    out: impl FnOnce() -> Result<File, SnapshotError>,
-) -> Result<(File, u64), SnapshotError> {
+    out: impl FnOnce(u64) -> W,
+) -> Result<u64, SnapshotError> {
     let started = Instant::now();
     loop {
         let state = engine_dir.engine();
@@ -72,19 +69,25 @@ pub(crate) fn write(
                 sleep(LEASE_CLEANUP_POLL);
             }
             Err(error) => return Err(error.into()),
-            Ok(export) => return write_state(&pinned, &export, info, stop, out),
+            Ok(export) => {
+                let (_, layout) = write_state(&pinned, &export, info, stop, Writer::new(io::sink())?)?;
+                let out = Checksummed { out: out(layout.bytes()), sha: Context::new(&SHA256) };
+                let (out, written) = write_state(&pinned, &export, info, stop, Writer::with_layout(out, &layout)?)?;
+                assert_eq!(written, layout, "both passes read the same state");
+                out.finish().map_err(bbolt::Error::Io)?;
+                return Ok(layout.bytes());
+            }
         }
     }
 }
 
-fn write_state(
+fn write_state<W: Write>(
     pinned: &Snapshot<'_>,
     export: &Export<'_, Snapshot<'_>>,
     info: &SnapshotInfo,
     stop: &CancellationToken,
-    out: impl FnOnce() -> Result<File, SnapshotError>,
-) -> Result<(File, u64), SnapshotError> {
-    let mut writer = Writer::new(out()?)?;
+    mut writer: Writer<W>,
+) -> Result<(W, Layout), SnapshotError> {
     write_keys(export, stop, &mut writer)?;
     write_leases(export, &mut writer)?;
     write_alarms(export, &mut writer)?;
@@ -95,13 +98,13 @@ fn write_state(
         writer.bucket(bucket.as_bytes())?.finish()?;
     }
     write_own_buckets(pinned, &mut writer)?;
-    Ok(writer.finish()?)
+    Ok(writer.finish_pass()?)
 }
 
 fn write_keys(
     export: &Export<'_, Snapshot<'_>>,
     stop: &CancellationToken,
-    writer: &mut Writer<File>,
+    writer: &mut Writer<impl Write>,
 ) -> Result<(), SnapshotError> {
     let mut bucket = writer.bucket(format::KEY.as_bytes())?;
     for key_write in export.key_writes()? {
@@ -114,14 +117,14 @@ fn write_keys(
     Ok(bucket.finish()?)
 }
 
-fn write_leases(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
+fn write_leases(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<impl Write>) -> Result<(), SnapshotError> {
     let mut leases: Vec<_> = export.leases()?.into_iter().map(format::lease_entry).collect();
     // Negative ids sort after the positive ones.
     leases.sort_unstable();
     write_bucket(writer, format::LEASE, leases)
 }
 
-fn write_alarms(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
+fn write_alarms(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<impl Write>) -> Result<(), SnapshotError> {
     let mut alarms: Vec<_> = export.alarms()?.into_iter().map(format::alarm_key).collect();
     alarms.sort_unstable();
     write_bucket(writer, format::ALARM, alarms.into_iter().map(|alarm| (alarm, b"")))
@@ -131,7 +134,7 @@ fn write_meta(
     export: &Export<'_, Snapshot<'_>>,
     info: &SnapshotInfo,
     version: Option<Release>,
-    writer: &mut Writer<File>,
+    writer: &mut Writer<impl Write>,
 ) -> Result<(), SnapshotError> {
     let voters = json!({ "voters": [info.member], "auto_leave": false });
     let compaction = |revision: i64| format::revision_key(revision, 0);
@@ -148,7 +151,7 @@ fn write_meta(
     write_bucket(writer, format::META, entries.into_iter().filter_map(|(key, value)| Some((key, value?))))
 }
 
-fn write_members(info: &SnapshotInfo, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
+fn write_members(info: &SnapshotInfo, writer: &mut Writer<impl Write>) -> Result<(), SnapshotError> {
     let entry = |member: &Member| {
         let mut value = json!({
             "id": member.id.0,
@@ -167,7 +170,7 @@ fn write_members(info: &SnapshotInfo, writer: &mut Writer<File>) -> Result<(), S
 }
 
 /// Copies the keyspaces that etcd does not have.
-fn write_own_buckets(pinned: &Snapshot<'_>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
+fn write_own_buckets(pinned: &Snapshot<'_>, writer: &mut Writer<impl Write>) -> Result<(), SnapshotError> {
     for &keyspace in CaLog::KEYSPACES {
         let mut bucket = writer.bucket(format::own_bucket(keyspace).as_bytes())?;
         pinned.walk(keyspace, |key, value| bucket.put(key, value).map_err(SnapshotError::from))?;
@@ -183,25 +186,32 @@ pub(crate) fn save(
     stop: &CancellationToken,
     path: &Path,
 ) -> Result<u64, SnapshotError> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let staging = tempfile::NamedTempFile::new_in(dir).map_err(io_error(dir))?;
-    let (mut file, bytes) = write(state, info, stop, || staging.reopen().map_err(io_error(path)))?;
-    let total_bytes = append_checksum(&mut file, bytes).map_err(io_error(path))?;
-    staging.persist(path).map_err(|error| io_error(path)(error.error))?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))?;
-    Ok(total_bytes)
-}
-
-fn append_checksum(file: &mut File, bytes: u64) -> io::Result<u64> {
-    file.seek(SeekFrom::Start(0))?;
-    let digest = digest(&mut *file, &mut |_| {})?;
-    file.seek(SeekFrom::Start(bytes))?;
-    file.write_all(digest.as_ref())?;
-    file.sync_all()?;
+    let pending = PendingFile::create(path, PRIVATE_FILE).map_err(io_error(durable::parent(path)))?;
+    let bytes = write(state, info, stop, |_| pending.file())?;
+    pending.commit().map_err(io_error(path))?;
     Ok(bytes + DIGEST_BYTES as u64)
 }
 
-/// An unlinked temporary file, which is freed when it is closed.
-pub(crate) fn temporary_file(dir: &Path) -> Result<File, SnapshotError> {
-    fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(io_error(dir))
+/// Passes bytes on, and appends their checksum.
+struct Checksummed<W> {
+    out: W,
+    sha: Context,
+}
+
+impl<W: Write> Checksummed<W> {
+    fn finish(mut self) -> io::Result<()> {
+        self.out.write_all(self.sha.finish().as_ref())
+    }
+}
+
+impl<W: Write> Write for Checksummed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(bytes)?;
+        self.sha.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }

@@ -13,10 +13,8 @@ use crate::{
     identity::member_file::Identity,
     peers::{certificates::PeerSecurity, dialer::PeerDialer, traffic::PeerTraffic},
     startup::bootstrap::{self, KnownMember},
-    state_machine,
     storage::{
-        data_dir::{STATE, open_log, open_state},
-        log_dir,
+        recovery::{self, Disks},
         simulated_disk::SimulatedDisk,
     },
 };
@@ -48,13 +46,9 @@ impl MemberResources {
         } else {
             PeerSecurity::open(config.peer_files.as_ref(), &config.member_ca_keys(), ids)?
         };
-        let state_dir = config.data_dir.join(STATE);
-        let state = open_state(state_dir.clone())?;
-        let is_new = state_machine::is_new(&state.engine());
-        let is_new = is_new.map_err(|source| ServerError::Engine { path: state_dir, source })?;
+        let may_repair = !is_offline && !config.force_new_cluster;
+        let Disks { state, log, log_dir, is_new } = recovery::open(config, identity.member(), may_repair)?;
         let initial_state = bootstrap::initial_state(config, initial_cluster, &identity, is_new).await?;
-        let log_dir = log_dir::locate(&config.data_dir, config.wal_dir.as_deref(), is_new)?;
-        let log = open_log(log_dir.clone())?;
         let traffic = Arc::<PeerTraffic>::default();
         let dialer = security.clone().map(|security| -> Arc<dyn Dialer> {
             let raft_config = raft_config(config, identity.cluster(), identity.member(), initial_state.clone());

@@ -23,6 +23,7 @@ const CLUSTER: u8 = b'C';
 
 const VERSION: u8 = 1;
 const PROBE: u8 = 2;
+const HASH: u8 = 3;
 
 /// An encoded command.
 #[derive(Clone, Debug)]
@@ -50,7 +51,7 @@ impl Proposal {
     }
 
     /// A command of the cluster itself.
-    pub(crate) fn cluster(command: ClusterCommand) -> Self {
+    pub(crate) fn cluster(command: &ClusterCommand) -> Self {
         Self::with_prefix(CLUSTER, &[], &command.encode(), command.since())
     }
 
@@ -89,13 +90,15 @@ pub(crate) enum Command {
 }
 
 /// A command about the cluster itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClusterCommand {
     /// All members run this release or a later one, so its commands may be proposed. An older version than the current
     /// one has no effect.
     Version(Release),
     /// Has no effect. Shows that the log makes progress.
     Probe,
+    /// Makes each member keep its state as of this entry, to hash the range that begins at this position.
+    Hash(Bytes),
 }
 
 /// A command that this release cannot decode.
@@ -147,15 +150,21 @@ impl Command {
 }
 
 impl ClusterCommand {
+    /// Whether an encoded command is a [`ClusterCommand::Hash`].
+    pub(crate) fn is_hash(command: &[u8]) -> bool {
+        command.starts_with(&[CLUSTER, HASH])
+    }
+
     /// The first release with this command. A member that reads a version must run at least that release.
-    pub(crate) fn since(self) -> Release {
+    pub(crate) fn since(&self) -> Release {
         match self {
-            Self::Version(version) => version,
+            Self::Version(version) => *version,
             Self::Probe => Release::FIRST,
+            Self::Hash(_) => Release::new(0, 6),
         }
     }
 
-    fn encode(self) -> Bytes {
+    fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
             Self::Version(version) => {
@@ -163,6 +172,10 @@ impl ClusterCommand {
                 out.put_u32(version.number());
             }
             Self::Probe => out.put_u8(PROBE),
+            Self::Hash(from) => {
+                out.put_u8(HASH);
+                out.put_slice(from);
+            }
         }
         out.freeze()
     }
@@ -174,6 +187,7 @@ impl ClusterCommand {
                 Ok(Self::Version(Release::from_number(u32::from_be_bytes(number))))
             }
             [PROBE] => Ok(Self::Probe),
+            [HASH, from @ ..] => Ok(Self::Hash(Bytes::copy_from_slice(from))),
             _ => Err("a command of the cluster is not known".to_owned()),
         }
     }
@@ -194,7 +208,11 @@ mod tests {
     }
 
     fn any_cluster_command() -> impl Strategy<Value = ClusterCommand> {
-        prop_oneof![any_release().prop_map(ClusterCommand::Version), Just(ClusterCommand::Probe)]
+        prop_oneof![
+            any_release().prop_map(ClusterCommand::Version),
+            Just(ClusterCommand::Probe),
+            vec(any::<u8>(), 0..9).prop_map(|from| ClusterCommand::Hash(from.into()))
+        ]
     }
 
     fn any_store_command() -> impl Strategy<Value = store::Command> {
@@ -229,7 +247,7 @@ mod tests {
             command in any_cluster_command(),
             release in any_release(),
         ) {
-            let proposal = Proposal::cluster(command);
+            let proposal = Proposal::cluster(&command);
             let since = proposal.since();
             let read = Command::decode(&proposal.into_bytes(), release);
             if release >= since {
@@ -245,7 +263,7 @@ mod tests {
             bytes.insert(0, prefix);
             let bytes = Bytes::from(bytes);
             if let Ok(Command::Cluster(command)) = Command::decode(&bytes, Release::CURRENT) {
-                prop_assert_eq!(Proposal::cluster(command).into_bytes(), bytes);
+                prop_assert_eq!(Proposal::cluster(&command).into_bytes(), bytes);
             }
         }
     }
@@ -256,8 +274,8 @@ mod tests {
         let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
         assert_eq!(Command::decode(&written, Release::CURRENT).expect("readable"), cleanup);
         let version = ClusterCommand::Version(Release::FIRST);
-        assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x04"));
-        assert_eq!(Proposal::cluster(ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
+        assert_eq!(Proposal::cluster(&version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x04"));
+        assert_eq!(Proposal::cluster(&ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
     }
 
     #[test]

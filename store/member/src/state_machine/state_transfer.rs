@@ -2,6 +2,7 @@
 //! snapshot is a RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
 //!
 //! - Store, CA log and raft's applied state are in one database, so the checkpoint is consistent.
+//! - No byte of a doubted state is sent, also of a transfer that has begun.
 
 use std::{any::Any, sync::Arc};
 
@@ -9,21 +10,27 @@ use bytes::Bytes;
 use engine::{Checkpoint, EngineDir, IncomingCheckpoint};
 use raft::{SnapshotPart, SnapshotReceiver, StateMachineError};
 
+use super::standing::Standing;
+
 /// A snapshot of this member's state, for raft to send.
 struct OutgoingSnapshot {
     checkpoint: Checkpoint,
     parts: Vec<SnapshotPart>,
+    standing: Arc<Standing>,
 }
 
 /// A snapshot of another member's state, as raft receives it.
 struct IncomingSnapshot(IncomingCheckpoint);
 
 /// Creates a snapshot of the applied state.
-pub(crate) fn create_snapshot(engine_dir: &EngineDir) -> Result<Arc<dyn raft::StateSnapshot>, StateMachineError> {
+pub(crate) fn create_snapshot(
+    engine_dir: &EngineDir,
+    standing: Arc<Standing>,
+) -> Result<Arc<dyn raft::StateSnapshot>, StateMachineError> {
     let checkpoint = engine_dir.create_checkpoint().map_err(StateMachineError::new)?;
     let parts =
         checkpoint.files().iter().map(|part| SnapshotPart { name: part.name.clone(), bytes: part.bytes }).collect();
-    Ok(Arc::new(OutgoingSnapshot { checkpoint, parts }))
+    Ok(Arc::new(OutgoingSnapshot { checkpoint, parts, standing }))
 }
 
 /// Prepares to receive another member's state.
@@ -50,6 +57,9 @@ impl raft::StateSnapshot for OutgoingSnapshot {
     }
 
     fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, StateMachineError> {
+        if self.standing.is_doubted() {
+            return Err(StateMachineError::new("this member's state differs from that of another member"));
+        }
         self.checkpoint.read(part, offset, bytes).map_err(StateMachineError::new)
     }
 }

@@ -34,7 +34,7 @@ impl Fixture {
     }
 
     fn on(dir: TempDir) -> Self {
-        let engine_dir = open_state(dir.path().join("state")).expect("it opens");
+        let engine_dir = open_state(&dir.path().join("state")).expect("it opens");
         let (store, view) = Store::open(engine_dir.engine(), Limits::default()).expect("it opens");
         let (ca_log, ca_log_view) = CaLog::open(engine_dir.engine()).expect("it opens");
         let clock = Clock::start();
@@ -43,8 +43,9 @@ impl Fixture {
             Arc::new(SimpleTokens::new(Duration::from_mins(5), clock)),
         );
         let shared = (Arc::clone(&lessor), Arc::clone(&tokens));
-        let machine =
-            StateMachine::new(engine_dir, (store, ca_log), shared, (clock, Arc::new(Metrics::new(Arc::default()))));
+        let standing = Arc::new(Standing::new(raft::MemberId(1), view.clone()));
+        let metrics = Arc::new(Metrics::new(Arc::default()));
+        let machine = StateMachine::new(engine_dir, (store, ca_log), shared, (clock, metrics), standing);
         let machine = machine.expect("it opens");
         Self { dir, machine, view, ca_log: ca_log_view, lessor, tokens, index: 0 }
     }
@@ -194,10 +195,10 @@ fn state_from_another_kind_of_machine_is_rejected() {
 
 #[test]
 fn the_version_survives_restarts_and_never_decreases() {
-    let version = |version| Proposal::cluster(ClusterCommand::Version(version)).into_bytes();
+    let version = |version| Proposal::cluster(&ClusterCommand::Version(version)).into_bytes();
     let mut fixture = Fixture::new();
     assert_eq!(fixture.machine.version(), None);
-    fixture.apply(vec![version(Release::CURRENT), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
+    fixture.apply(vec![version(Release::CURRENT), Proposal::cluster(&ClusterCommand::Probe).into_bytes()]);
     assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
     fixture.apply(vec![version(Release::from_number(Release::CURRENT.number() - 1))]);
     let mut fixture = fixture.reopen();
@@ -215,7 +216,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     let later = Release::from_number(Release::CURRENT.number() + 1);
     fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
-    let commands = vec![put, Proposal::cluster(ClusterCommand::Version(later)).into_bytes()];
+    let commands = vec![put, Proposal::cluster(&ClusterCommand::Version(later)).into_bytes()];
     let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], applied_state(2));
     let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();

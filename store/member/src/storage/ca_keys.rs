@@ -1,10 +1,6 @@
 //! Where a data directory keeps private keys, and how they move to an external key-encryption key.
 
-use std::{
-    fs::{self, File},
-    io,
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use ca::{CaError, KeyStore};
 use tracing::info;
@@ -85,8 +81,7 @@ impl Config {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(CaError::Io { path, source }),
         }
-        let synced = File::open(&self.data_dir).and_then(|directory| directory.sync_all());
-        synced.map_err(|source| CaError::Io { path: self.data_dir.clone(), source })
+        durable::sync_dir(&self.data_dir).map_err(|source| CaError::Io { path: self.data_dir.clone(), source })
     }
 }
 
@@ -138,7 +133,8 @@ mod tests {
                 let issuing_key = create(&member(dir.path(), old));
                 let changing = member(dir.path(), during);
                 // A directory with the name of the temporary file makes the write fail, as a crash would.
-                let obstacle = changing.data_dir.join(format!("{file}.new"));
+                let obstacle =
+                    changing.data_dir.join(file).with_file_name(format!(".{}.new", file.rsplit('/').next().unwrap()));
                 fs::create_dir(&obstacle).unwrap();
                 assert!(changing.reseal_keys().is_err(), "{file}");
                 fs::remove_dir(obstacle).unwrap();

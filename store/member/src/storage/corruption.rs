@@ -1,7 +1,7 @@
 //! Detects corruption on the disk, and says how to recover.
 //!
 //! - A member that cannot read its own state stops. It would give wrong responses, and the other members have all of
-//!   the data.
+//!   the data. It repairs itself from them, if they are a majority.
 
 use std::{error::Error, sync::Arc};
 
@@ -57,6 +57,11 @@ impl CorruptionMonitor {
 /// Adds advice to an error, if corruption on the disk is the reason.
 pub(crate) fn with_advice(error: ServerError) -> ServerError {
     if is_corruption(&error) { ServerError::Corrupt(recovery_advice(&error_chain(&error))) } else { error }
+}
+
+/// Whether apply has stopped because the state is corrupt, and not the log.
+pub(crate) fn is_of_state(error: &RaftError) -> bool {
+    matches!(error, RaftError::StateMachine(_)) && is_corruption(error)
 }
 
 /// A description of the corruption, with advice.

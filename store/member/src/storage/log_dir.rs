@@ -80,7 +80,7 @@ pub(crate) fn move_log(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
             fs::copy(entry.path(), &copy)?;
             File::open(copy)?.sync_all()?;
         }
-        File::open(dir)?.sync_all()?;
+        durable::sync_dir(dir)?;
         fs::remove_dir_all(&default_dir)?;
         fs::canonicalize(dir)
     };
@@ -125,8 +125,7 @@ fn link(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
         // A crash may have left a link.
         ignore_missing(fs::remove_file(&linking))?;
         symlink(dir, &linking)?;
-        fs::rename(&linking, &default_dir)?;
-        File::open(data_dir)?.sync_all()
+        durable::rename(&linking, &default_dir)
     };
     make().map_err(data_dir_error(&default_dir))
 }

@@ -16,19 +16,18 @@ use std::{
     time::Duration,
 };
 
-use engine::{EngineDir, EngineError, ExecutionMode};
+use engine::{EngineDir, EngineError, ExecutionMode, free_bytes};
 use store::{Command, Store, View};
 use tokio::{sync::Notify, time::timeout};
 use tracing::{info, warn};
 
-use crate::{command_cost::cost, storage::free_space::free_bytes};
+use crate::command_cost::cost;
 
 /// The default quota. Source: etcd `DefaultQuotaBytes`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
-/// Write amplification: bytes are written to the Raft log, to RocksDB's WAL and to SST files, which compaction
-/// rewrites.
+/// Write amplification: bytes are written to the Raft log and to SST files, which compaction rewrites.
 const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
 const COMPACTED_ROWS_MIN: u64 = 20_000;
@@ -37,6 +36,8 @@ const MESH_HISTORY_BYTES_MIN: u64 = 8 << 20;
 /// The free disk space, beyond the reserve, at which an alarm clears itself. The largest request of a client fits into
 /// it.
 const AMPLE_DISK_BYTES: u64 = 8 << 20;
+/// The free disk space, beyond the reserve, below which the log is purged early.
+const SHORT_DISK_BYTES: u64 = 128 << 20;
 
 /// The limit that a command would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +126,12 @@ impl SpaceQuota {
     /// Whether the disk had clearly more than the reserve left at the last measurement.
     pub(crate) fn has_ample_disk(&self) -> bool {
         self.disk_free_bytes.load(Ordering::Relaxed) >= AMPLE_DISK_BYTES
+    }
+
+    /// Whether the disk had so little left at the last measurement that the log should give up what it keeps for other
+    /// members.
+    pub(crate) fn is_disk_short(&self) -> bool {
+        self.disk_free_bytes.load(Ordering::Relaxed) < SHORT_DISK_BYTES
     }
 
     /// Whether nine tenths of the quota were used at the last measurement.

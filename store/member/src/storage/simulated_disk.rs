@@ -2,7 +2,7 @@
 
 use engine::{DiskLatency, Engine, EngineDir};
 
-use crate::storage::data_dir::state_keyspaces;
+use crate::state_machine;
 
 /// The disk of a simulated member. It outlives the member. Clones share it.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     /// An empty disk. `latency` determines its speed.
     pub fn new(latency: &DiskLatency) -> Self {
-        let state = EngineDir::simulated(&state_keyspaces(), latency.clone());
+        let state = EngineDir::simulated(&state_machine::keyspaces(), latency.clone());
         Self { state, log: Engine::simulated(raft::KEYSPACES, latency.clone()) }
     }
 

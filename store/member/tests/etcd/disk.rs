@@ -1,6 +1,7 @@
 //! Full and corrupt disks. The member never loses acknowledged data, and reports what is wrong.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::Write,
     os::unix::fs::FileExt,
@@ -175,16 +176,43 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
     member.shutdown().await.expect("it stops");
 }
 
-/// A member's data directory with some keys.
-async fn filled() -> TempDir {
+/// A member's data directory with some keys. `is_purged`: its log has lost the first entries.
+async fn filled(is_purged: bool) -> TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let member = start(dir.path().join("data")).await.expect("it starts");
+    let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
+    let config = if is_purged { Config { snapshot_count: 50, snapshot_catchup_entries: 5, ..config } } else { config };
+    let member = Member::start(config).await.expect("it starts");
     for number in 0..200 {
         put(&member, &format!("k{number:03}"), vec![7; 2000]).await.expect("put");
     }
     member.shutdown().await.expect("it stops");
     dir
 }
+
+/// The content of all files below `dir`.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).expect("there").map(|entry| entry.expect("readable").path());
+    let content = |path: PathBuf| match fs::read(&path) {
+        Ok(content) => BTreeMap::from([(path, content)]),
+        Err(_) => files(&path),
+    };
+    paths.flat_map(content).collect()
+}
+
+/// Ways to damage the database in a directory. Each returns the file.
+const DAMAGES: [fn(&Path) -> PathBuf; 3] = [
+    |dir| {
+        let table = largest(dir, "sst");
+        flip(&table, 200);
+        table
+    },
+    |dir| fs::remove_file(dir.join("CURRENT")).map(|()| dir.join("CURRENT")).expect("removed"),
+    |dir| {
+        let table = largest(dir, "sst");
+        fs::remove_file(&table).expect("removed");
+        table
+    },
+];
 
 /// The largest file with this extension.
 fn largest(dir: &Path, extension: &str) -> PathBuf {
@@ -209,30 +237,41 @@ fn expect_advice(error: &ServerError, file: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_corrupt_disk_does_not_start_and_gives_advice() {
-    for (subdirectory, extension) in [("log", "journal"), ("state/db-1", "log")] {
-        let dir = filled().await;
-        let file = largest(&dir.path().join("data").join(subdirectory), extension);
-        flip(&file, 5000);
-        let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
-        expect_advice(&error, &file);
-        let again = start(dir.path().join("data")).await.expect_err("nothing was truncated or skipped");
-        expect_advice(&again, &file);
+async fn a_member_with_a_corrupt_disk_does_not_start_changes_nothing_and_gives_advice() {
+    let journal: fn(&Path) -> PathBuf = |dir| {
+        let segment = largest(&dir.join("../../log"), "journal");
+        flip(&segment, 5000);
+        segment
+    };
+    for damage in DAMAGES.into_iter().chain([journal]) {
+        let dir = filled(true).await;
+        let file = damage(&dir.path().join("data/state/db-1"));
+        let before = files(dir.path());
+        expect_advice(&start(dir.path().join("data")).await.expect_err("it is corrupt"), &file);
+        assert!(files(dir.path()) == before, "{}", file.display());
     }
-    let dir = filled().await;
-    // At startup RocksDB replays its WAL and flushes it to SST files.
-    start(dir.path().join("data")).await.expect("it starts").shutdown().await.expect("it stops");
-    let file = largest(&dir.path().join("data/state/db-1"), "sst");
-    flip(&file, 200);
-    let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
-    expect_advice(&error, &file);
-    flip(&file, 200);
-    start(dir.path().join("data")).await.expect("it is intact again").shutdown().await.expect("it stops");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_state_is_rebuilt_from_a_complete_log_and_kept() {
+    for damage in DAMAGES {
+        let dir = filled(false).await;
+        let file = damage(&dir.path().join("data/state/db-1"));
+        let member = start(dir.path().join("data")).await.expect("it starts");
+        for number in 0..200 {
+            assert_eq!(get(&member, &format!("k{number:03}")).await.expect("readable"), Some(vec![7; 2000]));
+        }
+        let status = MaintenanceClient::new(member.routes()).status(pb::StatusRequest {}).await.expect("a status");
+        let errors = status.into_inner().errors.concat();
+        assert!(errors.contains(&*file.file_name().expect("a name").to_string_lossy()), "{errors}");
+        largest(&dir.path().join("data/state/damaged"), "sst");
+        member.shutdown().await.expect("it stops");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_of_corrupt_data_stops_the_member() {
-    let dir = filled().await;
+    let dir = filled(false).await;
     let mut config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     // Reads must go to the disk.
     config.store.row_cache_bytes_max = 1;
@@ -247,7 +286,7 @@ async fn a_read_of_corrupt_data_stops_the_member() {
     };
     let bytes_of = |table: &PathBuf| fs::metadata(table).map_or(0, |table| table.len());
     with_timeout("the first keys are flushed to an SST file", async {
-        while !tables().iter().any(|table| bytes_of(table) > 16 << 20) {
+        while !tables().iter().any(|table| bytes_of(table) > 8 << 20) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })

@@ -49,7 +49,6 @@ pub(super) async fn follow(book: &mut Commands) {
     let testbed = Testbed::new();
     let exports = Exports::of(book);
     exports.on(&testbed);
-    testbed.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
     let mut hosts = Hosts { testbed: &testbed, servers: [const { None }; 4] };
     bootstrap_cluster(book, &mut hosts).await;
     add_members(book, &mut hosts).await;
@@ -170,9 +169,10 @@ async fn detect_corruption(book: &mut Commands, hosts: &mut Hosts<'_>) {
     stop(hosts.server(3)).await;
     rewrite(&testbed.dir(3).join("default.meshstore"), b"as it was written", b"as it was altered");
     hosts.serve(3, JOINED).await;
-    testbed.retry_until(1, &book.next(REPORT), "alarm CORRUPT at c").await;
-    assert!(testbed.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));
+    testbed.retry_until(1, &book.next(REPORT), "has repaired it").await;
+    testbed.run_ok(3, &book.next("rm -r")).await;
 
+    // The steps for a mismatch without a majority.
     hosts.lose(3);
     let printed = testbed.retry(1, &book.next("meshstore cluster replace c")).await;
     hosts.join(3, &printed).await;
