@@ -43,8 +43,7 @@ impl CaLog {
 
     fn prune_hashes(&mut self, batch: &mut Batch) -> Result<(), CaLogError> {
         let time = self.head.time;
-        let (from, to) = key::expired(key::GROUP_EXPIRY, time);
-        for expiry in self.rows.keys(&from, &to, GROUPS_MAX)? {
+        for expiry in self.rows.first_keys(key::GROUP_EXPIRY, &key::expired(key::GROUP_EXPIRY, time), GROUPS_MAX)? {
             let first = LeafIndex::decode(key::after_time(&expiry))?.get() * GROUP;
             let [from, to] = [first, first + GROUP].map(|number| key::issued(LeafIndex::new(number)));
             self.rows.delete(batch, expiry.to_vec());

@@ -43,9 +43,8 @@ impl CaLog {
         Ok(())
     }
 
-    fn expired(&self, kind: u8, before: Time) -> Result<Vec<Bytes>, CaLogError> {
-        let (from, to) = key::expired(kind, before);
-        self.rows.keys(&from, &to, ROWS_MAX)
+    fn expired(&mut self, kind: u8, before: Time) -> Result<Vec<Bytes>, CaLogError> {
+        self.rows.first_keys(kind, &key::expired(kind, before), ROWS_MAX)
     }
 
     fn delete_issued(&mut self, batch: &mut Batch, leaf_index: LeafIndex) -> Result<(), CaLogError> {

@@ -314,9 +314,9 @@ pub(super) mod key {
         join(ISSUED_EXPIRY, &[&not_after.get().to_be_bytes(), &leaf_index.get().to_be_bytes()])
     }
 
-    /// The range of a kind's expiry rows before `time`; its end is exclusive.
-    pub(in crate::ca_log) fn expired(kind: u8, time: Time) -> (Vec<u8>, Vec<u8>) {
-        (vec![kind], join(kind, &[&time.get().to_be_bytes()]))
+    /// The key below which the expiry rows of a kind are older than `time`.
+    pub(in crate::ca_log) fn expired(kind: u8, time: Time) -> Vec<u8> {
+        join(kind, &[&time.get().to_be_bytes()])
     }
 
     /// The identifier in an expiry row's key, after kind and time.
