@@ -13,7 +13,8 @@ endif
 
 # The demo and the tests are built with the same features, so that neither compiles again what the other has compiled.
 # Optimized builds leave these flags out, because they turn on features for tests, such as tokio's paused clock.
-CARGO_FLAGS := --workspace --features meshstore-compiler/testing,meshstore-observe/testing
+# The crash tests are built by themselves, so that their dependencies change no feature of the others.
+CARGO_FLAGS := --workspace --exclude meshstore-crash --features meshstore-compiler/testing,meshstore-observe/testing
 PROFILE := debug
 # AWS-LC measures CPU jitter to seed its random numbers, once in each process. The tests start thousands of processes, so debug
 # builds take the seed from the kernel. Optimized builds keep the library's default.
@@ -23,7 +24,7 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build install image dist dist-macos check-macos test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
+.PHONY: help demo build install image dist dist-macos check-macos test test-all test-slow test-long test-crash test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -94,9 +95,10 @@ endif
 
 KUBERNETES_SUITES := smoke book tutorial behaviours ingress istio-gateway istio-migration tenants multi-cluster node-agent node-faults dual-stack ipv6 proxyless servers chart company day-two store
 
-test-all: ## Both tiers, and the suites on Kubernetes except conformance and scale
+test-all: ## Both tiers, the crash tests, and the suites on Kubernetes except conformance and scale
 	$(MAKE) test
 	$(MAKE) test-slow
+	$(MAKE) test-crash
 	@for suite in $(KUBERNETES_SUITES); do $(MAKE) test-kubernetes SUITE=$$suite || exit; done
 
 test-slow: export MESHSTORE_SIM_SEEDS ?= 16
@@ -106,8 +108,14 @@ test-slow: setup-test-all $(dashboard) ## The slow tier alone; SHARD=2/4 runs th
 test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: TEST_THREADS = $(shell nproc)
-test-long: setup-test-all $(dashboard) ## The tests in long mode: 1,000 simulated clusters, all injected bugs, long runs under faults
+test-long: setup-test-all $(dashboard) ## The tests in long mode: 1,000 simulated clusters, all injected bugs, long runs under faults, a large sample of the crash tests
 	$(nextest) --profile long $(if $(SHARD),--partition hash:$(SHARD))
+	$(MAKE) test-crash MESHSTORE_CRASH_COUNT=$(or $(MESHSTORE_CRASH_COUNT),400) \
+	  CRASH_FLAGS='--profile long $(if $(SHARD),--partition count:$(SHARD))'
+
+test-crash: setup-test $(if $(MESHSTORE_CRASH_BINARY),,build) ## Starts the binary on disks that a crash can leave, and on damaged files; see tests/crash/README.md
+	MESHSTORE_CRASH_BINARY=$(abspath $(or $(MESHSTORE_CRASH_BINARY),$(BINARY))) $(may_skip) \
+	  scripts/nextest.sh --package meshstore-crash --ignore-default-filter $(CRASH_FLAGS) $(TEST)
 
 # The limit of the suites that nextest does not run. They stay in the foreground, so that Ctrl-C reaches them.
 time_limit := timeout --foreground --verbose --kill-after=10s 90m
@@ -159,6 +167,7 @@ lint: setup-lint $(dashboard) ## Formatters and linters for Rust, the dashboard,
 	cd control/dashboard && node_modules/.bin/biome ci --error-on-warnings
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+	cargo clippy --package meshstore-crash --all-targets -- -D warnings
 
 deny: setup-deny ## Licences, bans, sources and security advisories of all dependencies
 	$(TOOLS)/cargo-deny --workspace check bans licenses sources
@@ -174,5 +183,5 @@ doc: setup-lint $(dashboard) ## Builds the documentation of the crates and tests
 package: ## Packages the Rust client and the crates that it needs, and builds them as a user would
 	cargo package -p meshstore-types -p meshstore-dial -p meshstore-proto -p meshstore-client
 
-ci: ## The lints, the book, the fast tier and the smoke test on Kubernetes
+ci: ## The lints, the book, the fast tier, the crash tests and the smoke test on Kubernetes
 	@.ci/run

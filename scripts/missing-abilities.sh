@@ -17,6 +17,7 @@ runs_container() (
 
 cannot unshare --mount mount -t tmpfs tmpfs /mnt && missing+=(mount)
 { cannot losetup --find || cannot test "$(id -u)" -eq 0; } && missing+=(loop)
+cannot unshare --mount --net sh -c 'test -c /dev/fuse && : <>/dev/fuse' && missing+=(fuse)
 # A program that is not installed is no missing ability: the tests that need it must fail.
 has podman && cannot runs_container && missing+=(podman)
 has strace && cannot strace -f true && missing+=(strace)

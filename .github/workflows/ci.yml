@@ -29,7 +29,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: fast
-      - run: sudo --preserve-env env "PATH=$PATH" make deny lint docs test
+      - run: sudo --preserve-env env "PATH=$PATH" make deny lint docs test test-crash
 
   slow-tier:
     strategy:
