@@ -94,12 +94,36 @@ impl KeyStore {
         Self { external, ..self }
     }
 
-    /// Checks that the keys can be decrypted, if there are any. It changes nothing.
+    /// Checks that the keys can be decrypted, and that the certificates are intact, if there are any. It changes
+    /// nothing.
     ///
     /// # Errors
-    /// [`CaError::Sealed`] if the key-encryption key is missing or wrong; otherwise the disk's error.
+    /// [`CaError::Sealed`] if the key-encryption key is missing or wrong, [`CaError::Content`] for a damaged
+    /// certificate; otherwise the disk's error.
     pub fn check(&self) -> Result<(), CaError> {
-        if self.exists() { self.issuing_key().and(self.shared_secret()).map(drop) } else { Ok(()) }
+        if !self.exists() {
+            return Ok(());
+        }
+        let key = self.issuing_key()?;
+        self.shared_secret()?;
+        self.trusted_roots()?;
+        let CaInit { root, issuing, issuer_key_id, .. } = self.ca_init()?;
+        let (Ok((_, root)), Ok((_, issuing))) = (X509Certificate::from_der(&root), X509Certificate::from_der(&issuing))
+        else {
+            return Err(CaError::Content { path: self.current()?, expected: "a directory with our certificates" });
+        };
+        // The root of a plugged-in CA has the issuing key, and has not signed the issuing certificate.
+        let is_plugged_in = root.public_key() == issuing.public_key();
+        let damaged = if root.verify_signature(None).is_err() {
+            ROOT_CERTIFICATE
+        } else if issuer_key_id != key.id
+            || !is_plugged_in && issuing.verify_signature(Some(root.public_key())).is_err()
+        {
+            ISSUING_CERTIFICATE
+        } else {
+            return Ok(());
+        };
+        Err(CaError::Content { path: self.current()?.join(damaged), expected: "our certificate" })
     }
 
     /// Encrypts all keys with the first external key. Each file is replaced atomically, so the same key-encryption keys

@@ -91,6 +91,23 @@ fn symlinks_corruption_and_the_wrong_key_are_rejected() {
 }
 
 #[test]
+fn a_damaged_certificate_fails_the_check() {
+    let setup = TestCa::new();
+    for name in ["root.der", "issuing.der"] {
+        let path = setup.dir.path().join("ca").join(name);
+        let intact = fs::read(&path).unwrap();
+        for offset in [0, intact.len() / 2, intact.len() - 1] {
+            let mut damaged = intact.clone();
+            damaged[offset] ^= 1;
+            fs::write(&path, damaged).unwrap();
+            assert!(setup.keys.check().unwrap_err().to_string().contains(name), "{name} at {offset}");
+        }
+        fs::write(&path, intact).unwrap();
+        setup.keys.check().unwrap();
+    }
+}
+
+#[test]
 fn an_entry_without_a_certificate_is_not_signed() {
     let setup = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ca_log.clone()).unwrap();

@@ -151,6 +151,21 @@ pub(super) fn has_entry(engine: &Engine, index: u64) -> Result<bool, RaftError> 
     Ok(engine.get(ENTRIES, &key(index))?.is_some())
 }
 
+/// Checks that the log has what its oldest file holds: its first entry, and the records that are rarely written.
+pub(super) fn check_beginning(engine: &Engine) -> Result<(), RaftError> {
+    let Some(first) = read(engine, IndexRange { start: 0, end: u64::MAX }, 0)?.into_iter().next() else {
+        return Ok(());
+    };
+    let expected = purged(engine)?.next_index();
+    if first.log_id.index != expected {
+        return Err(missing_entry(expected));
+    }
+    match meta(engine, IDENTITY, codec::decode_identity)? {
+        Some(identity) => earlier_boot_ids(engine, identity.disk.boot_count).map(drop),
+        None => Err(corrupt(IDENTITY, "it is missing, but the log is not empty")),
+    }
+}
+
 /// Reads and checks all entries, and returns the last membership among them.
 pub(super) fn last_membership(engine: &Engine) -> Result<Option<StoredMembership>, RaftError> {
     Ok(scan(engine, purged(engine)?, 0)?.membership)

@@ -23,13 +23,14 @@ pub enum StateCheck {
 /// [`StateMachine::applied_state`]: crate::StateMachine::applied_state
 ///
 /// # Errors
-/// If the log cannot be read, or a later release has written the state.
+/// If the log cannot be read or lacks its beginning, or a later release has written the state.
 pub fn check_state(log: &Engine, applied_state: Option<Bytes>) -> Result<StateCheck, RaftError> {
     let applied = match applied_state.map(codec::decode_applied_state).transpose() {
         Ok(state) => state.and_then(|state| state.applied),
         Err(error) if error.newer_format().is_some() => return Err(error.of("state machine's applied state")),
         Err(error) => return Ok(StateCheck::Lost(format!("its applied index is corrupt: {error}"))),
     };
+    disk::check_beginning(log)?;
     let purged = disk::purged(log)?;
     let durable = disk::durable(log)?.and_then(|state| state.applied).max(purged);
     let Some(durable) = durable.filter(|durable| Some(*durable) > applied) else { return Ok(StateCheck::Intact) };

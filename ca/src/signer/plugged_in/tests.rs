@@ -201,6 +201,7 @@ async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ca_log()
     let (_dir, joined) = empty_key_store();
     joined.import(&setup.keys.export().unwrap()).unwrap();
     persist(&joined);
+    joined.check().unwrap();
     let (bundle, admin) = crate::recovery_credential(&joined, Time::now()).unwrap();
     bundle.verify_chain(admin.chain(), SystemTime::now()).unwrap();
     assert_eq!(bundle.roots().len(), 2, "the server still presents a certificate of the first CA");

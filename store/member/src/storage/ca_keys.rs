@@ -52,12 +52,21 @@ impl Config {
         tls::write_private(&path, &self.keks.seal(CLIENT_PORT_KEY, pem)?).map_err(|source| CaError::Io { path, source })
     }
 
-    /// Checks that the keys of the CAs can be decrypted. It changes nothing.
+    /// Checks that the keys of the CAs can be decrypted, and that their certificates are intact. It changes nothing.
     ///
     /// # Errors
     /// [`CaError::Sealed`] if the key-encryption key is missing or wrong; otherwise the disk's error.
     pub fn check_keys(&self) -> Result<(), CaError> {
         self.workload_ca_keys().check().and(self.member_ca_keys().check())
+    }
+
+    /// Rejects the data directory of a mesh that has lost the keys of its CA. It would start as a plain store.
+    pub(crate) fn require_mesh_keys(&self) -> Result<(), CaError> {
+        if self.member_ca_keys().exists() && !self.workload_ca_keys().exists() {
+            let expected = "there: put back the keys of the mesh's CA, or replace this member";
+            return Err(CaError::Content { path: self.data_dir.join(WORKLOAD_CA), expected });
+        }
+        Ok(())
     }
 
     /// Encrypts all keys with the first external key, if there is one, and deletes the local key. No other process may
