@@ -325,16 +325,22 @@ mod tests {
 
     use super::*;
 
-    /// Frames that have arrived. After them, the client pauses.
-    #[derive(Default)]
-    struct FakeBody(VecDeque<Bytes>);
+    /// Frames that have arrived. After them, the client pauses. Clones share them.
+    #[derive(Clone, Default)]
+    struct FakeBody(Arc<Mutex<VecDeque<Bytes>>>);
+
+    /// Both ends of a request.
+    struct FakeRequest {
+        sent: FakeBody,
+        body: RequestBody<FakeBody>,
+    }
 
     impl Body for FakeBody {
         type Data = Bytes;
         type Error = Status;
 
-        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-            self.0.pop_front().map_or(Poll::Pending, |data| Poll::Ready(Some(Ok(Frame::data(data)))))
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            self.0.lock().pop_front().map_or(Poll::Pending, |data| Poll::Ready(Some(Ok(Frame::data(data)))))
         }
     }
 
@@ -346,17 +352,50 @@ mod tests {
         }
     }
 
-    fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<FakeBody> {
-        RequestBody::wrap(Request::new(FakeBody::default()), Some(connection), |_| kind, None).into_body()
+    impl FakeRequest {
+        fn new(kind: BodyKind, connection: &Arc<ConnectionBudget>, limit: Option<DecodeLimit>) -> Self {
+            let sent = FakeBody::default();
+            let body = RequestBody::wrap(Request::new(sent.clone()), Some(connection), |_| kind, limit).into_body();
+            Self { sent, body }
+        }
+
+        fn send(&self, bytes: &[u8]) {
+            self.sent.0.lock().push_back(Bytes::copy_from_slice(bytes));
+        }
+
+        /// The data that the handler gets next, which is empty if it has to wait, or the text of the error.
+        fn read(&mut self) -> Result<Bytes, String> {
+            match Pin::new(&mut self.body).poll_frame(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Some(Ok(frame))) => Ok(frame.into_data().expect("data")),
+                Poll::Ready(Some(Err(error))) => Err(error.to_string()),
+                _ => Ok(Bytes::new()),
+            }
+        }
     }
 
-    /// The next frame, or the code and text of the error.
-    fn receive(body: &mut RequestBody<FakeBody>, bytes: &[u8]) -> Result<(), String> {
-        body.body.0.push_back(Bytes::copy_from_slice(bytes));
-        match Pin::new(body).poll_frame(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Some(Err(error))) => Err(error.to_string()),
-            _ => Ok(()),
+    fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> FakeRequest {
+        FakeRequest::new(kind, connection, None)
+    }
+
+    fn receive(request: &mut FakeRequest, bytes: &[u8]) -> Result<Bytes, String> {
+        request.send(bytes);
+        request.read()
+    }
+
+    #[test]
+    fn small_messages_are_read_ahead_in_order_and_within_the_budget() {
+        let port = Budget::new(limits());
+        let connection = port.connection(true);
+        let mut stream = request(BodyKind::GrpcStream, &connection);
+        let messages: Vec<[u8; 6]> = (0..100).map(|number| [0, 0, 0, 0, 1, number]).collect();
+        for message in &messages {
+            stream.send(message);
         }
+        connection.read_ahead();
+        assert_eq!(port.held.load(Relaxed), 498, "whole messages, up to half of the budget");
+        assert_eq!(stream.read().expect("the buffer"), messages[..83].concat());
+        assert!(stream.read().expect_err("the message that did not fit").contains("buffering too many messages"));
+        assert_eq!(port.held.load(Relaxed), 0);
     }
 
     #[test]
@@ -400,7 +439,7 @@ mod tests {
             if !bytes.is_empty() {
                 receive(&mut body, bytes).expect("received");
             }
-            let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
+            let next = std::future::poll_fn(|cx| Pin::new(&mut body.body).poll_frame(cx));
             let ended = tokio::time::timeout(Duration::from_hours(1), next).await;
             let text = ended.ok().flatten().map_or_default(|frame| frame.expect_err("an error").to_string());
             assert_eq!(text.contains("did not arrive completely within 60s"), is_rejected, "{kind:?} {bytes:?} {text}");
@@ -412,9 +451,9 @@ mod tests {
         let connection = Budget::new(limits()).connection(true);
         let limit = Some(DecodeLimit::of_any::<u8>(1000));
         let message = Bytes::from_static(&[0, 0, 0, 0, 2, 0x0a, 0]);
-        let open = Request::new(FakeBody([message.clone(), Bytes::new()].into()));
-        let mut open = RequestBody::wrap(open, Some(&connection), |_| BodyKind::Unary, limit).into_body();
-        assert!(Pin::new(&mut open).poll_frame(&mut Context::from_waker(Waker::noop())).is_pending());
+        let mut open = FakeRequest::new(BodyKind::Unary, &connection, limit);
+        open.send(&message);
+        assert_eq!(receive(&mut open, &[]), Ok(Bytes::new()));
         assert!(receive(&mut open, &[0]).expect_err("a second message").contains("more than one message"));
         let ended =
             RequestBody::wrap(Request::new(Full::new(message.clone())), Some(&connection), |_| BodyKind::Unary, limit);
