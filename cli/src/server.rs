@@ -157,8 +157,9 @@ fn restart(cause: anyhow::Error) -> anyhow::Error {
     warn!(error = %cause, "restarting");
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    let exec = |program| Command::new(program).arg0(name).args(arguments).exec();
-    let error = std::env::current_exe().map_or_else(|error| error, exec);
+    // The file may have been replaced for an upgrade. The link still leads to this program, but renames the process.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let error = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into())).arg0(name).args(arguments).exec();
     cause.context(format!("cannot restart ({error})"))
 }
 

@@ -29,7 +29,10 @@ use proto::mesh::key_browser_server::{KeyBrowser, KeyBrowserServer};
 
 use crate::services::key_browser::KeyBrowserService;
 use crate::{
-    auth::{authenticator::Authenticator, simple_tokens::SimpleTokens},
+    auth::{
+        authenticator::Authenticator,
+        simple_tokens::{SimpleTokens, TokenChange},
+    },
     background::{auto_compaction, cluster_version, corruption_check, disk_space, learner_promotion, publish_member},
     clock::Clock,
     config::Config,
@@ -128,6 +131,7 @@ impl Member {
 
     async fn start_on(config: Config) -> Result<Self, ServerError> {
         config.check_keys()?;
+        config.require_mesh_keys()?;
         make_private(&config.data_dir)?;
         let resources = MemberResources::of_data_dir(&config, false).await?;
         // The data directory is locked now, so no other server reads these keys.
@@ -231,7 +235,7 @@ impl Member {
         let machine = StateMachine::new(
             state.clone(),
             (store, ca_log),
-            (Arc::clone(&lessor), tokens),
+            (Arc::clone(&lessor), Arc::clone(&tokens)),
             (clock, Arc::clone(&metrics)),
             Arc::clone(&standing),
         );
@@ -242,6 +246,8 @@ impl Member {
         let raft_config = raft::Config { ignore_lost_data, ..raft_config(&config, cluster, member, initial_state) };
         let dialer_or_none = dialer.clone().unwrap_or_else(|| Arc::new(raft::NoPeers));
         let raft = Raft::start(raft_config, log, machine, dialer_or_none).await?;
+        // The replay of the log has repeated logins whose tokens may have expired since.
+        tokens.apply(TokenChange::AllRevoked);
         info!(%member, %cluster, revision = %view.revision(), data_dir = %config.data_dir.display(), "member started");
 
         let space = SpaceQuota::new(state.clone(), dirs, config.store.quota_backend_bytes);

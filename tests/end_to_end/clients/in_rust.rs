@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use harness::Server;
 use harness::etcd_client::{
     AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, Error, EventType, GetOptions,
     LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission, ProclaimOptions, PutOptions, ResignOptions,
     SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
+use harness::{Server, eventually};
 
 /// Lifetime of the server's tokens.
 const TOKEN_TTL: Duration = Duration::from_secs(2);
@@ -217,7 +217,7 @@ async fn the_cluster_and_its_maintenance() {
 
 #[tokio::test]
 async fn authentication() {
-    let (server, mut client) = serve().await;
+    let (mut server, mut client) = serve().await;
     client.user_add("root", "secret", None).await.unwrap();
     client.user_grant_role("root", "root").await.unwrap();
     client.role_add("reader").await.unwrap();
@@ -241,6 +241,16 @@ async fn authentication() {
     tokio::time::sleep(2 * TOKEN_TTL).await;
     assert_eq!(error_text(root.get("p/1", None).await), "etcdserver: invalid auth token");
     assert_eq!(ann.get("p/1", None).await.unwrap().count(), 1);
+
+    // The replay of its login after a crash does not revive it.
+    server.crash_and_restart().await;
+    let served = || async {
+        let outcome = root.clone().get("p/1", None).await;
+        (!matches!(&outcome, Err(Error::GRpcStatus(status)) if !status.message().starts_with("etcdserver")))
+            .then_some(outcome)
+    };
+    assert_eq!(error_text(eventually("a response", served).await), "etcdserver: invalid auth token");
+    client = connect(&server, None).await;
     let mut root = connect(&server, Some(ConnectOptions::new().with_user("root", "secret"))).await;
     root.auth_disable().await.unwrap();
     client.put("p/1", "3", None).await.unwrap();

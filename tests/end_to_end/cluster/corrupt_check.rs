@@ -4,6 +4,7 @@ use std::{
     fs,
     path::Path,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
 };
 
 use ca::CaLog;
@@ -151,6 +152,72 @@ async fn a_member_that_cannot_open_its_state_repairs_itself() {
     cluster.spawn(2);
     repaired_under_writes(&mut cluster, 2).await;
     assert!(cluster.member_mut(2).process().unwrap().log().contains("repaired the state"));
+}
+
+/// Waits until each member has the keys as they were written.
+async fn all_have_written(cluster: &Cluster, keys: &[&'static str]) {
+    for (at, key) in (0..3).flat_map(|at| keys.iter().map(move |key| (at, *key))) {
+        let has_it = || async {
+            let found = cluster.client_of(at).get(Get::key(key)).await.ok()?;
+            (found.kvs[0].value.ends_with(WRITTEN.as_bytes())).then_some(())
+        };
+        eventually("a member has the written value", has_it).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_members_that_differ_in_different_ranges_repair_themselves_in_turn() {
+    let mut cluster = Cluster::of_three().await;
+    let client = cluster.client();
+    for key in ["a", "z"] {
+        client.put(Put::new(key, format!("{key} {WRITTEN}"))).await.unwrap();
+    }
+    for number in 0..9 {
+        client.put(Put::new(format!("m{number}"), vec![0; 1 << 20])).await.unwrap();
+    }
+    all_have_written(&cluster, &["z"]).await;
+    for at in 0..3 {
+        cluster.stop(at).await;
+    }
+    for (at, key) in [(1, "a"), (2, "z")] {
+        let [from, to] = [WRITTEN, ALTERED].map(|value| format!("{key} {value}"));
+        rewrite(&cluster.member(at).data, from.as_bytes(), to.as_bytes());
+    }
+    for at in 0..3 {
+        cluster.spawn(at);
+    }
+    all_have_written(&cluster, &["a", "z"]).await;
+    assert_eq!(alarms(&cluster).await.trim(), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_leader_sends_no_snapshot_that_would_outvote_the_intact_member() {
+    let mut cluster = filled().await;
+    for at in 0..3 {
+        cluster.member_mut(at).add_flag("--snapshot-count=10");
+        cluster.member_mut(at).add_flag("--snapshot-catchup-entries=1");
+        cluster.stop(at).await;
+    }
+    cluster.start(0).await;
+    cluster.start(1).await;
+    for _ in 0..50 {
+        eventually("a put", || async { cluster.client_of(0).put(Put::new("purged", "v")).await.ok() }).await;
+    }
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    rewrite(&cluster.member(0).data, WRITTEN.as_bytes(), ALTERED.as_bytes());
+    cluster.member_mut(1).add_flag("--election-timeout=8000");
+    for at in [2, 1, 0] {
+        cluster.start(at).await;
+    }
+    let refuses = "cannot send a snapshot";
+    while !cluster.member_mut(0).process().unwrap().log().contains(refuses) {
+        let intact = cluster.member_mut(1).process().unwrap().log();
+        assert!(!intact.contains("the state of this member is damaged"), "{intact}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(cluster.client_of(1).get(Get::key("k")).await.unwrap().kvs[0].value, WRITTEN);
+    assert!(!cluster.member_mut(2).process().unwrap().log().contains("installed a snapshot"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -201,7 +201,8 @@ spec:
         resources: {{- toYaml . | nindent 10 }}
         {{- end }}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-        startupProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 600}
+        # A server that repairs a large state opens its ports only afterwards.
+        startupProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 3600}
         readinessProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 3}
         livenessProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 8}
         # The API server keeps calling the webhooks of a terminating pod until its endpoint is removed. Such a call would fail.

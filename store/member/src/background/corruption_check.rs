@@ -4,11 +4,13 @@
 //!   apply the same log, so a different hash means that one has lost or changed data without a checksum error.
 //! - A pass over all ranges begins when a member has started or become the leader, and at the configured interval.
 //! - The leader pauses after each range, so that no member hashes for more than a fiftieth of the time.
-//! - A member that differs from an agreeing majority of the voters is told to repair itself.
+//! - A member that differs from an agreeing majority of the voters still votes in the later ranges, because another
+//!   member may differ there. After the last range, it is told to repair itself, as soon as the quorum can spare it.
 //! - Without such a majority, the hash that most voters have is taken to be right, and in a tie the leader's. The alarm
 //!   CORRUPT names the others. Until an operator disarms it, keys can be read but not written. Source: etcd
 //!   `server/etcdserver/corrupt.go`, `PeriodicCheck`.
-//! - A member that does not respond, for example because it lags, decides nothing, and is compared in the next pass.
+//! - A member that does not respond, for example because it lags, is compared in the next pass. If it would decide a
+//!   mismatch and stays away, the alarm names all that have responded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,6 +44,8 @@ pub(crate) const SINCE: Release = Release::new(0, 6);
 const TICK: Duration = Duration::from_millis(250);
 /// The shortest time from a pass that has left a member out to the next one.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// How long a mismatch waits for the voters that would decide it, before the alarm is raised.
+const UNDECIDED_MAX: Duration = Duration::from_mins(1);
 /// A pause is this many times as long as the slowest member has hashed. With the cost of the command itself, that is
 /// less than 2 % of a core.
 const PAUSE_FACTOR: u32 = 60;
@@ -52,26 +56,41 @@ type Boots = BTreeMap<MemberId, Option<u64>>;
 /// Compares all members whenever that is due, while this one is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut compared = Boots::new();
-    let mut last_pass = Instant::now();
+    let mut last_pass = None;
+    let mut undecided_since = None;
+    let mut leads_since = None;
     loop {
-        sleep(TICK).await;
         core.standing.release_stale();
+        let leadership = *core.raft.leadership().borrow();
+        leads_since = (leadership.leader == Some(core.member)).then(|| leads_since.unwrap_or_else(Instant::now));
+        // Such a leader may have no quorum until it has sent a snapshot.
+        let is_stuck = !leadership.is_ready_leader
+            && leads_since.is_some_and(|since| since.elapsed() > core.config.election_timeout);
+        core.standing.is_held_back.store(last_pass.is_none() && !is_stuck && core.version() >= SINCE, Relaxed);
+        sleep(TICK).await;
         let leadership = *core.raft.leadership().borrow();
         if !leadership.is_ready_leader || core.version() < SINCE {
             continue;
         }
         if core.raft.members().len() == 1 {
             core.standing.confirm(leadership.term);
+            last_pass = Some(Instant::now());
             continue;
         }
         let mut boots = connected(&core);
         let is_known = |(member, boot): (&MemberId, &Option<u64>)| compared.get(member) == Some(boot);
         let is_current = core.standing.is_confirmed(leadership.term) && boots.iter().all(is_known);
-        if is_current && last_pass.elapsed() < core.config.corrupt_check_interval {
+        if is_current && last_pass.is_some_and(|last| last.elapsed() < core.config.corrupt_check_interval) {
             continue;
         }
-        let mut pass =
-            Pass { core: &core, term: leadership.term, members: boots.keys().copied().collect(), debt: Duration::ZERO };
+        let mut pass = Pass {
+            core: &core,
+            term: leadership.term,
+            members: boots.keys().copied().collect(),
+            outvoted: BTreeMap::new(),
+            undecided_since,
+            debt: Duration::ZERO,
+        };
         if let Err(status) = pass.run().await {
             debug!(error = status.message(), "cannot compare the state of the members, will try again");
             pass.members.clear();
@@ -79,9 +98,14 @@ pub(crate) async fn run(core: Arc<Core>) {
         let is_complete = pass.members.len() == boots.len();
         boots.retain(|member, _| pass.members.contains(member));
         compared = boots;
-        last_pass = Instant::now();
+        undecided_since = pass.undecided_since;
+        last_pass = Some(Instant::now());
+        core.standing.is_held_back.store(false, Relaxed);
         core.standing.is_awaited.store(false, Relaxed);
-        sleep(if is_complete { pass.debt } else { pass.debt.max(RETRY_PAUSE) }).await;
+        if !is_complete {
+            sleep(RETRY_PAUSE).await;
+        }
+        pass.pause().await;
     }
 }
 
@@ -96,8 +120,12 @@ fn connected(core: &Core) -> Boots {
 struct Pass<'a> {
     core: &'a Core,
     term: u64,
-    /// The members that have had the right hash in each range so far.
+    /// The members that have responded in each range so far.
     members: BTreeSet<MemberId>,
+    /// The members that have differed from a majority, and where.
+    outvoted: BTreeMap<MemberId, String>,
+    /// Since when passes have found a mismatch that too few voters could decide.
+    undecided_since: Option<Instant>,
     /// The pause that is still to be made.
     debt: Duration,
 }
@@ -105,50 +133,99 @@ struct Pass<'a> {
 impl Pass<'_> {
     async fn run(&mut self) -> Result<(), Status> {
         let started = Instant::now();
-        let mut from = Bytes::new();
-        loop {
+        let mut from = self.compare_range(Bytes::new()).await?;
+        while !from.is_empty() {
+            // A member that differs still serves, so the pauses are then left for later.
+            if self.outvoted.is_empty() {
+                self.pause().await;
+            }
             from = self.compare_range(from).await?;
-            if from.is_empty() {
-                self.core.standing.confirm(self.term);
-                let members = self.members.len();
-                info!(members, elapsed_ms = started.elapsed().as_millis(), "the members have the same state");
-                return Ok(());
-            }
-            // A member that waits for its repair cannot vote, so the pauses are made afterwards.
-            if !self.core.standing.is_awaited.load(Relaxed) {
-                sleep(std::mem::take(&mut self.debt)).await;
-            }
+        }
+        self.undecided_since = None;
+        if let Some(reason) = self.outvoted.get(&self.core.member) {
+            return self.step_down(reason).await;
+        }
+        self.core.standing.confirm(self.term);
+        if self.outvoted.is_empty() {
+            let members = self.members.len();
+            info!(members, elapsed_ms = started.elapsed().as_millis(), "the members have the same state");
+        }
+        self.order_repairs().await;
+        Ok(())
+    }
+
+    /// Makes the pause that is due, unless a member waits for the comparison.
+    async fn pause(&mut self) {
+        while !self.debt.is_zero() && !self.core.standing.is_awaited.load(Relaxed) {
+            let step = self.debt.min(TICK);
+            sleep(step).await;
+            self.debt -= step;
         }
     }
 
-    /// Returns where the next range begins. Fails unless a majority of the voters agrees with this member.
+    /// Returns where the next range begins. Fails unless a majority of the voters agrees.
     async fn compare_range(&mut self, from: Bytes) -> Result<Bytes, Status> {
         let core = self.core;
         let index = self.propose(from).await?;
-        let members = core.raft.members();
-        let hashes = self.collect(&members, index).await;
+        let hashes = self.collect(index).await;
         if core.raft.term() != self.term || !hashes.contains_key(&core.member) {
             return Err(Status::aborted("this member is no longer the leader, or has no hash"));
         }
-        let voters: BTreeSet<_> = members.iter().filter(|one| one.role == Role::Voter).map(|one| one.id).collect();
-        let verdict = judge(core.member, &voters, &hashes);
+        self.members.retain(|member| hashes.contains_key(member));
         let reason = |whose: &str| format!("at entry {index}, its state differed from that of {whose}");
-        match &verdict {
-            Verdict::Majority(outvoted) => self.doubt(&members, outvoted, &reason("the majority"), true).await,
+        match judge(core.member, &voters(core), &hashes) {
+            Verdict::Majority(differing) => {
+                doubt(core, &differing, &reason("the majority")).await;
+                self.outvoted.extend(differing.iter().map(|member| (*member, reason("the majority"))));
+                let right = hashes.iter().find(|(member, _)| !differing.contains(member));
+                return Ok(right.map_or_default(|(_, hash)| hash.next.clone()));
+            }
             Verdict::Plurality(corrupt) => {
-                self.doubt(&members, corrupt, &reason("others, and no majority agreed"), false).await;
-                raise_alarms(core, corrupt).await?;
+                doubt(core, &corrupt, &reason("others, and no majority agreed")).await;
+                raise_alarms(core, &corrupt).await?;
             }
+            Verdict::Undecided(all) if all.is_empty() => {}
             Verdict::Undecided(all) => {
-                self.doubt(&members, all, &reason("another member, and too few responded"), false).await
+                doubt(core, &all, &reason("another member, and too few responded")).await;
+                if self.undecided_since.get_or_insert_with(Instant::now).elapsed() > UNDECIDED_MAX {
+                    self.undecided_since = None;
+                    raise_alarms(core, &all).await?;
+                }
             }
         }
-        let own = &hashes[&core.member];
-        self.members.retain(|member| hashes.get(member) == Some(own));
-        if 2 * self.members.intersection(&voters).count() <= voters.len() {
-            return Err(Status::aborted("no majority agrees with this member"));
+        Err(Status::aborted("no majority agrees"))
+    }
+
+    /// Makes way for a leader with the right state, which orders the other repairs.
+    async fn step_down(&self, reason: &str) -> Result<(), Status> {
+        let voters = voters(self.core);
+        let intact: Vec<_> = self.members.intersection(&voters).filter(|id| !self.outvoted.contains_key(id)).collect();
+        match intact[..] {
+            _ if 2 * intact.len() > voters.len() => self.core.standing.doubt(reason.to_owned(), true),
+            // The next leader needs this member's hashes to find a majority in each range.
+            [next, ..] => {
+                let transferred = self.core.raft.transfer_leadership(*next).await;
+                transferred.map_err(|error| Status::unavailable(error.to_string()))?;
+            }
+            [] => raise_alarms(self.core, &self.outvoted.keys().copied().collect::<Vec<_>>()).await?,
         }
-        Ok(own.next.clone())
+        Err(Status::aborted("this member differs from the majority"))
+    }
+
+    /// Tells as many outvoted members to repair themselves as the quorum can spare. When one of them is back, the next
+    /// pass finds the others again.
+    async fn order_repairs(&mut self) {
+        let voters = voters(self.core);
+        let mut running = self.members.intersection(&voters).count();
+        for (member, reason) in &self.outvoted {
+            let remaining = running - usize::from(voters.contains(member) && self.members.contains(member));
+            if 2 * remaining > voters.len() {
+                running = remaining;
+                if tell(self.core, *member, reason, true).await.is_err() {
+                    self.members.remove(member);
+                }
+            }
+        }
     }
 
     /// Returns the index of the command.
@@ -161,7 +238,8 @@ impl Pass<'_> {
     }
 
     /// The hashes of those members of this pass that respond.
-    async fn collect(&mut self, members: &[Member], index: u64) -> BTreeMap<MemberId, RangeHash> {
+    async fn collect(&mut self, index: u64) -> BTreeMap<MemberId, RangeHash> {
+        let members = self.core.raft.members();
         let asked: Vec<_> = members.iter().filter(|member| self.members.contains(&member.id)).collect();
         let responses = join_all(asked.iter().map(|member| hash_of(self.core, member, index))).await;
         let mut slowest = Duration::ZERO;
@@ -178,22 +256,33 @@ impl Pass<'_> {
         self.debt += slowest * PAUSE_FACTOR;
         hashes
     }
+}
 
-    /// Tells the `doubted` members. This member is the last, since it stops if it is outvoted.
-    async fn doubt(&self, members: &[Member], doubted: &[MemberId], reason: &str, is_outvoted: bool) {
-        let core = self.core;
-        for member in members.iter().filter(|member| doubted.contains(&member.id)) {
-            error!(member = %member.id, name = member.node.name, reason, "the state of a member differs");
-            let Some(mut peers) = core.connections.to(member).filter(|_| member.id != core.member) else { continue };
-            let request =
-                DoubtStateRequest { header: Some(header(core, member)), reason: reason.to_owned(), is_outvoted };
-            // If the call fails, the next pass finds the member again.
-            drop(timeout(core.request_timeout(), peers.doubt_state(request)).await);
-        }
-        if doubted.contains(&core.member) {
-            core.standing.doubt(reason.to_owned(), is_outvoted);
-        }
+fn voters(core: &Core) -> BTreeSet<MemberId> {
+    core.raft.members().iter().filter(|member| member.role == Role::Voter).map(|member| member.id).collect()
+}
+
+/// Tells the `doubted` members that they must not send their state.
+async fn doubt(core: &Core, doubted: &[MemberId], reason: &str) {
+    for member in core.raft.members().iter().filter(|member| doubted.contains(&member.id)) {
+        error!(member = %member.id, name = member.node.name, reason, "the state of a member differs");
+        // If the call fails, a later pass finds the member again.
+        drop(tell(core, member.id, reason, false).await);
     }
+}
+
+/// Calls [`Standing::doubt`](crate::state_machine::standing::Standing::doubt) on `member`.
+async fn tell(core: &Core, member: MemberId, reason: &str, is_outvoted: bool) -> Result<(), Status> {
+    if member == core.member {
+        core.standing.doubt(reason.to_owned(), is_outvoted);
+        return Ok(());
+    }
+    let member = core.raft.members().into_iter().find(|known| known.id == member);
+    let member = member.ok_or_else(|| Status::not_found("it is no longer a member"))?;
+    let mut peers = core.connections.to(&member).ok_or_else(|| Status::unavailable("cannot connect to it"))?;
+    let request = DoubtStateRequest { header: Some(header(core, &member)), reason: reason.to_owned(), is_outvoted };
+    let told = timeout(core.request_timeout(), peers.doubt_state(request)).await;
+    told.map_err(|_| Status::deadline_exceeded("no response in time"))?.map(drop)
 }
 
 fn header(core: &Core, recipient: &Member) -> CallHeader {

@@ -4,6 +4,8 @@
 //!
 //! - A state is *doubted* after a mismatch that no majority has decided, and while the alarm CORRUPT names its member.
 //!   A doubted state is sent to no other member.
+//! - After a start, the state is *held back* from Raft's snapshots until this member has compared it. A copy of a
+//!   damaged state would otherwise outvote an intact one.
 //! - A leader's state is *confirmed* once a majority of the voters has had the same hash in each range. Only then may
 //!   another member repair itself from it.
 
@@ -45,7 +47,9 @@ pub(crate) struct Standing {
     dispute: Mutex<Option<String>>,
     /// The term in which this member, as the leader, was confirmed. 0 if it is not.
     confirmed_term: AtomicU64,
-    /// A member waits for this one to be confirmed.
+    /// The state is held back.
+    pub(crate) is_held_back: AtomicBool,
+    /// A member waits for this state, and so for its comparison.
     pub(crate) is_awaited: AtomicBool,
     /// How this member differs from a majority. It stops then.
     pub(crate) outvoted: SetOnce<String>,
@@ -61,6 +65,7 @@ impl Standing {
             pinned: watch::Sender::new((0, None)),
             dispute: Mutex::default(),
             confirmed_term: AtomicU64::new(0),
+            is_held_back: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
             outvoted: SetOnce::new(),
             repair_slot: Semaphore::new(1),
