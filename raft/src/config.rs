@@ -70,12 +70,13 @@ pub struct Config {
     /// Entries that a purge keeps, so that a member that was down for a short time can catch up from the log. Default 5
     /// 000.
     pub snapshot_catchup_entries: u64,
-    /// A snapshot is also taken after this many bytes of entries, which bounds the replay after a crash. Default 32 MiB.
+    /// A snapshot is also taken after this many bytes of entries, which bounds the replay after a crash. Default 32
+    /// MiB.
     pub snapshot_bytes: u64,
     /// A purge keeps at most this many bytes for a member to catch up. Default 64 MiB.
     pub snapshot_catchup_bytes: u64,
-    /// A purge waits for a member that is receiving entries or a snapshot, until it is this many bytes behind. Default 1
-    /// GiB.
+    /// A purge waits for a member that is receiving entries or a snapshot, until it is this many bytes behind. Default
+    /// 1 GiB.
     pub lag_bytes_max: u64,
     /// A member appends no further entries while this many bytes wait to be applied. Default 64 MiB.
     pub unapplied_bytes_max: u64,

@@ -15,7 +15,8 @@
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
 //! - A corrupt record is an error that names it. It is never skipped, and the log is never truncated there.
 //! - The log is the only record of an entry until the state is durable, and is purged only up to there.
-//! - Every queue is bounded, and so is the log, in bytes. A command that is rejected because a queue is full was not appended.
+//! - Every queue is bounded, and so is the log, in bytes. A command that is rejected because a queue is full was not
+//!   appended.
 //! - A voter that lost its data is detected by the other members, and is excluded from the cluster.
 
 mod apply;

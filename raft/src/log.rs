@@ -116,7 +116,8 @@ impl LogStore {
         read_bytes_max: usize,
         fatal: Fatal,
     ) -> (Self, Writer, LogClosed) {
-        let RecoveredLog { vote, committed, purged, last, cache, progress, .. } = recovered;
+        let RecoveredLog { vote, committed, purged, last, cache, applied, has_durable, .. } = recovered;
+        let progress = StateProgress::new(applied, has_durable);
         let state = CachedState { vote, committed, purged, last, cache, progress, removals: 0 };
         let (sender, closed) = oneshot::channel();
         let shared = Arc::new(SharedLog {

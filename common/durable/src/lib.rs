@@ -36,8 +36,8 @@ pub struct PendingFile {
 }
 
 impl PendingFile {
-    /// Begins the file `path` under the hidden name `.NAME.new`, and deletes what an interrupted attempt has left there.
-    /// The caller must be the only writer of `path`.
+    /// Begins the file `path` under the hidden name `.NAME.new`, and deletes what an interrupted attempt has left
+    /// there. The caller must be the only writer of `path`.
     pub fn create(path: &Path, mode: u32) -> io::Result<Self> {
         let mut name = OsString::from(".");
         name.extend([path.file_name().unwrap_or_default(), ".new".as_ref()]);

@@ -11,10 +11,7 @@ use openraft::{AsyncRuntime, EntryPayload, log_id::LogIdOptionExt, type_config::
 use rand::RngExt;
 use tracing::warn;
 
-use super::{
-    cache::{IndexRange, LogCache},
-    retention::StateProgress,
-};
+use super::cache::{IndexRange, LogCache};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
     boot_history::{BOOT_IDS_MAX, BootHistory, Disk, LastSeen},
@@ -56,7 +53,10 @@ pub(crate) struct RecoveredLog {
     /// The last membership in the log, if there is any.
     pub(super) membership: Option<StoredMembership>,
     pub(super) cache: LogCache,
-    pub(super) progress: StateProgress,
+    /// The last entry that the state has.
+    pub(super) applied: Option<LogId>,
+    /// The log has a record of an entry that is durable.
+    pub(super) has_durable: bool,
 }
 
 /// The result of reading the whole log.
@@ -103,10 +103,11 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     let own = BootHistory { disk, boot_ids, log_end };
     // A state that has lost what was durable is served only after the replay of those entries.
     let committed = committed.max(durable.min(last));
-    let progress = StateProgress::new(applied.copied(), durable.is_some());
-    let mut recovered = RecoveredLog { own, known, vote, committed, purged, last, membership, cache, progress };
-    if let Some(applied) = applied.filter(|applied| Some(**applied) > last) {
-        restart_after(engine, config, applied, &mut recovered)?;
+    let (applied, has_durable) = (applied.copied(), durable.is_some());
+    let mut recovered =
+        RecoveredLog { own, known, vote, committed, purged, last, membership, cache, applied, has_durable };
+    if let Some(applied) = applied.filter(|applied| Some(*applied) > last) {
+        restart_after(engine, config, &applied, &mut recovered)?;
     }
     Ok(recovered)
 }

@@ -46,7 +46,8 @@ async fn a_short_disk_keeps_no_entries_for_others() {
     let log = &cluster.disks[&1].log;
     assert!(bytes_of(log) > 6000 * KIB);
     cluster.raft(1).set_disk_short(true);
-    cluster.until("purge", || (bytes_of(log) < 100 * KIB).then_some(())).await;
+    // Up to 4 MiB may still wait for a snapshot.
+    cluster.until("purge", || (bytes_of(log) < 4200 * KIB).then_some(())).await;
     cluster.shutdown().await;
 }
 

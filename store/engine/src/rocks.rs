@@ -1,8 +1,8 @@
 //! The RocksDB engine.
 //!
-//! - Nothing is written to RocksDB's write-ahead log (WAL). A newer WAL file can reach the disk before an older one, and
-//!   recovery then skips the hole: see `wal_bytes_per_sync` in RocksDB's `options.h`. The WAL of a release before 0.6 is
-//!   still read, once.
+//! - Nothing is written to RocksDB's write-ahead log (WAL). A newer WAL file can reach the disk before an older one,
+//!   and recovery then skips the hole: see `wal_bytes_per_sync` in RocksDB's `options.h`. The WAL of a release before
+//!   0.6 is still read, once.
 //! - All keyspaces are flushed atomically. So the files always hold the batches up to one point, and no later ones.
 //! - A database is created only in a directory without data.
 

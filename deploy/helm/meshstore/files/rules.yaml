@@ -147,6 +147,12 @@ groups:
     keep_firing_for: 10s
     labels: {severity: critical}
     annotations: {summary: "The peering stream to a federated cluster is down.", description: "Check that cluster, and the network path to its control plane port."}
+  - alert: MeshStateDamaged
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshStateDamaged"}) == 1
+    for: 0s
+    keep_firing_for: 10s
+    labels: {severity: warning}
+    annotations: {summary: "A member has repaired its damaged state, or the states of members differ and no majority decides.", description: "Check the disk and the memory of that member. docs/operations/storage.md says how to clear the alert."}
   - alert: MeshCARenewalFailing
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshCARenewalFailing"}) == 1
     for: 30s

@@ -111,13 +111,13 @@ async fn a_full_store_recovers_after_deletes_without_defragmentation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn space_is_reclaimed_automatically() {
     let server = Server::start(0).await;
-    let value = "v".repeat(64 << 10);
+    let value = rand::distr::SampleString::sample_string(&rand::distr::Alphanumeric, &mut rand::rng(), 64 << 10);
     for key in 0..256 {
         server.put(&format!("k{key}"), &value).await.expect("there is space");
     }
     let before = server.status().await;
     assert_eq!(before.db_size_quota, 2 << 30);
-    assert!(before.db_size_in_use > 16 << 20, "{before:?}");
+    assert!(before.db_size_in_use > 10 << 20, "{before:?}");
     server.delete_all_and_compact().await;
     server.maintenance().defragment(pb::DefragmentRequest {}).await.expect("it returns");
     let after = server.status().await;

@@ -139,8 +139,10 @@ async fn the_history_of_the_mesh_is_compacted_early_and_its_alarm_clears_itself(
     let member = small_member(dir.path(), Some(store::AutoCompaction::WhenHalfFull(Duration::from_hours(2)))).await;
     let mut mesh = KvClient::new(member.control_plane_routes());
     let mut client = KvClient::new(member.routes());
+    // The puts must be faster than the compaction.
+    let large = large_put();
     while client.put(put("a", 0)).await.is_ok() {
-        mesh.put(large_put()).await.expect("the mesh is never rejected");
+        mesh.put(large.clone()).await.expect("the mesh is never rejected");
     }
     until(async || alarms(&member).await == 0).await;
     client.put(put("a", 0)).await.expect("there is space again");
