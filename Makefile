@@ -131,7 +131,7 @@ test-production: setup-hosts build ## As root: installs the .deb on hosts with s
 	DEB_COMPRESSION=none scripts/dist.sh deb $(BINARY) target/test-production
 	$(time_limit) tests/production/run.py target/test-production/*.deb
 
-test-upgrade: setup-test-all $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
+test-upgrade: setup-test-all $(dashboard) ## As root: builds the previous release, and upgrades servers and proxies from it under load
 	previous=$$(scripts/previous-release.sh) || exit; export MESHSTORE_PREVIOUS_RELEASE=$$previous; \
 	  $(nextest) --ignore-default-filter --run-ignored all upgrades:: previous_release
 

@@ -91,26 +91,32 @@ impl Load {
     /// the watch or on a member.
     pub(super) async fn end(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let mut acknowledged = 0;
+        let mut acknowledged = BTreeSet::new();
         let mut failures = Failures::default();
-        for writer in self.writers {
-            let (number, failed) = writer.await.unwrap();
+        for (writer, task) in self.writers.into_iter().enumerate() {
+            let (count, failed) = task.await.unwrap();
             failures.add(failed);
-            acknowledged += number;
+            acknowledged.extend((0..count).map(|number| key(writer, number)));
         }
-        eprintln!("{acknowledged} puts and their reads; retried failures: {:?}", failures.retryable);
+        eprintln!("{} puts and their reads; retried failures: {:?}", acknowledged.len(), failures.retryable);
         assert_eq!(failures.errors, [""; 0]);
-        let complete = || async { (self.shared.watched.lock().unwrap().len() as u64 >= acknowledged).then_some(()) };
+        let complete = || async { self.shared.watched.lock().unwrap().is_superset(&acknowledged).then_some(()) };
         eventually("the watcher has seen all puts", complete).await;
         assert!(!self.watcher.is_finished(), "the watcher has exited");
         self.watcher.abort();
         for at in 0..cluster.len() {
             let client = cluster.client_of(at);
             let read = || async { client.get(Get::prefix("")).await.ok() };
-            let found = eventually("a read", read).await;
-            assert!(found.kvs.len() as u64 >= acknowledged, "{} of {acknowledged}", found.kvs.len());
+            let kvs = eventually("a read", read).await.kvs;
+            let found = kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
+            let lost: Vec<_> = acknowledged.difference(&found).collect();
+            assert!(lost.is_empty(), "member {at} lacks the acknowledged puts {lost:?}");
         }
     }
+}
+
+fn key(writer: usize, number: u64) -> String {
+    format!("{writer}/{number:06}")
 }
 
 /// Puts keys and reads each one back. Returns the number of acknowledged puts, and the failures.
@@ -118,7 +124,7 @@ async fn write(client: Client, writer: usize, shared: Arc<LoadState>) -> (u64, F
     let mut number = 0;
     let mut failures = Failures::default();
     while !shared.stop.load(Ordering::Relaxed) {
-        let key = format!("{writer}/{number:06}");
+        let key = key(writer, number);
         match client.put(Put::new(key.clone(), "1")).await {
             Ok(_) => {
                 number += 1;

@@ -100,8 +100,8 @@ async fn a_peer_that_is_restored_to_an_earlier_ca_joins_again() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binary of the previous release in MESHSTORE_PREVIOUS_RELEASE"]
 async fn a_peering_of_the_previous_release_survives_both_upgrades() {
-    let previous = std::env::var("MESHSTORE_PREVIOUS_RELEASE").unwrap();
-    let Some([mut east, mut west]) = Cluster::of_program(&previous, [3, 1]).await else { return };
+    let clusters = Cluster::of_program(harness::previous_release(), [3, 1]).await;
+    let [mut east, mut west] = clusters.expect("network namespaces, which need root");
     peer_and_revoke(&mut east, &mut west).await;
     // Revocations arrive after each step, also while a new member runs the peering beside old ones.
     for (step, member) in [0, 1, 0, 2, 0].into_iter().enumerate() {

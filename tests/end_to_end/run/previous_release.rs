@@ -1,7 +1,7 @@
 //! Upgrades a mesh under load from the binary that `MESHSTORE_PREVIOUS_RELEASE` names, as `docs/operations/upgrade.md`
 //! says.
 
-use harness::{eventually, meshstore};
+use harness::{eventually, meshstore, previous_release};
 use types::Release;
 
 use super::host::{Host, User};
@@ -93,10 +93,10 @@ impl Mesh {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binary of the previous release in MESHSTORE_PREVIOUS_RELEASE"]
 async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request() {
-    let previous = std::env::var("MESHSTORE_PREVIOUS_RELEASE").unwrap();
-    let Some([a, b, c, old, new]) = Host::several(User::Root) else { return };
+    let previous = previous_release();
+    let [a, b, c, old, new] = Host::several(User::Root).expect("network namespaces, which need root");
     for host in [&a, &b, &c, &old] {
-        host.upgrade(&previous);
+        host.upgrade(previous);
     }
     let mut mesh = Mesh { servers: [a, b, c], old, new };
     mesh.start_cluster().await;
@@ -136,7 +136,7 @@ async fn a_mesh_is_upgraded_from_the_previous_release_without_a_failed_request()
 
     // A reload also rolls a proxy back, whichever release has started it.
     for host in [&mesh.old, &mesh.new] {
-        host.upgrade(&previous);
+        host.upgrade(previous);
         host.run("meshstore proxy reload --all").await.unwrap();
         mesh.served().await;
     }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::{Process, eventually, free_port, listening, meshstore};
+use super::{Process, eventually, free_port, listening, meshstore, previous_release};
 
 /// The flag with which a member starts after `cluster bootstrap` or `cluster join`.
 const EXISTING: &str = "--initial-cluster-state=existing";
@@ -34,7 +34,7 @@ pub struct Member {
     pub peer: SocketAddr,
     pub mesh: SocketAddr,
     flags: Vec<String>,
-    /// The member runs the binary that `MESHSTORE_PREVIOUS_RELEASE` names, if that is set.
+    /// The member runs the binary of [`previous_release`].
     pub is_previous_release: bool,
 }
 
@@ -68,8 +68,7 @@ impl Member {
 
     /// The program to run.
     fn program(&self, current: &str) -> String {
-        let previous = std::env::var("MESHSTORE_PREVIOUS_RELEASE").ok().filter(|_| self.is_previous_release);
-        previous.unwrap_or_else(|| current.to_owned())
+        if self.is_previous_release { previous_release() } else { current }.to_owned()
     }
 
     /// Listens to other members at `address`. They still connect to [`peer`](Self::peer), where a relay forwards to

@@ -10,6 +10,7 @@ mod log;
 mod mesh;
 mod namespaces;
 mod process;
+mod releases;
 mod requirement;
 mod server;
 pub mod strace;
@@ -38,6 +39,7 @@ pub use self::{
     mesh::Mesh,
     namespaces::Namespaces,
     process::Process,
+    releases::{ReleaseFiles, previous_release},
     requirement::{Requirement, skip},
     server::Server,
 };
