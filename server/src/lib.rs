@@ -34,6 +34,8 @@ mod observe_service;
 mod oidc_discovery;
 mod raft_thread;
 mod reflection;
+#[cfg(test)]
+mod release_tests;
 pub mod stateful_set;
 
 use std::{

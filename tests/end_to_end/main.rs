@@ -45,6 +45,7 @@ mod plan;
 mod pod_rules;
 mod proxy_updates;
 mod rate_limits;
+mod releases;
 mod rollouts;
 mod run;
 mod samples;

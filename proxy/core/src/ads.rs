@@ -17,6 +17,8 @@
 
 mod disk;
 mod parts;
+#[cfg(test)]
+mod release_tests;
 mod resources;
 mod session;
 mod standby;

@@ -318,7 +318,31 @@ fn read_all(mut reader: impl Read) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    use harness::ReleaseFiles;
+
     use super::*;
+    use crate::release_tests::Opened;
+
+    #[tokio::test]
+    async fn the_checkpoint_of_each_release_is_restored() {
+        for files in ReleaseFiles::all() {
+            let secret = std::fs::read(files.path("checkpoint.json")).unwrap();
+            let secret: serde_json::Value = serde_json::from_slice(&secret).unwrap();
+            let data = secret["data"].as_object().unwrap().iter();
+            let data = data.map(|(key, value)| (key.clone(), STANDARD.decode(value.as_str().unwrap()).unwrap()));
+            let keks = ExternalKeks(vec![ca::Kek::read(&files.path("kek")).unwrap()]);
+            let config = member::Config { data_dir: files.path("restored"), keks, ..member::Config::default() };
+            Checkpoint::decode(data.collect()).unwrap().restore(&config, 0).await.unwrap();
+
+            let opened = Opened::start(&files, config).await;
+            // A checkpoint keeps only the certificates that are revoked or renew themselves.
+            let kept = ["/stolen", "/leaked", "/shop", "/orders"];
+            opened.assert_certificates(|spiffe_id| kept.iter().any(|name| spiffe_id.ends_with(name)));
+            opened.assert_mesh().await;
+            opened.shutdown().await;
+        }
+    }
 
     #[test]
     fn a_secret_that_is_too_small_keeps_the_first_keys() {

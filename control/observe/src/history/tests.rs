@@ -1,6 +1,7 @@
 //! Tests of the history in memory. [`disk`] has those of its files.
 
 mod disk;
+mod releases;
 
 use proto::mesh::ObserveRequest;
 
