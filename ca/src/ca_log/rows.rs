@@ -111,7 +111,7 @@ mod tests {
                 } else if step == 1 {
                     let expected = rows.keys(&[kind], &[kind, time], 2).unwrap();
                     prop_assert_eq!(&rows.first_keys(kind, &[kind, time], 2).unwrap(), &expected);
-                    expected.iter().for_each(|key| rows.delete(&mut batch, key.to_vec()));
+                    for key in &expected { rows.delete(&mut batch, key.to_vec()); }
                 } else {
                     rows.put(&mut batch, vec![kind, time], "");
                 }

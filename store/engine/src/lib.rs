@@ -224,7 +224,7 @@ impl Engine {
 
     /// Like [`Engine::snapshot`], for another task. The snapshot keeps the engine open.
     pub fn owned_snapshot(&self) -> OwnedSnapshot {
-        OwnedSnapshot::new(self.clone(), |engine| engine.snapshot())
+        OwnedSnapshot::new(self.clone(), Self::snapshot)
     }
 
     /// Writes a batch atomically.

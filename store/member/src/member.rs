@@ -126,7 +126,7 @@ impl Member {
     /// # Errors
     /// See [`ServerError`]: nothing runs then.
     pub async fn start(config: Config) -> Result<Self, ServerError> {
-        Self::start_on(config).await.map_err(corruption::with_advice)
+        Box::pin(Self::start_on(config)).await.map_err(corruption::with_advice)
     }
 
     async fn start_on(config: Config) -> Result<Self, ServerError> {

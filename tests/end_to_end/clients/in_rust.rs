@@ -244,12 +244,12 @@ async fn authentication() {
 
     // The replay of its login after a crash does not revive it.
     server.crash_and_restart().await;
-    let served = || async {
+    let response = || async {
         let outcome = root.clone().get("p/1", None).await;
         (!matches!(&outcome, Err(Error::GRpcStatus(status)) if !status.message().starts_with("etcdserver")))
             .then_some(outcome)
     };
-    assert_eq!(error_text(eventually("a response", served).await), "etcdserver: invalid auth token");
+    assert_eq!(error_text(eventually("a response", response).await), "etcdserver: invalid auth token");
     client = connect(&server, None).await;
     let mut root = connect(&server, Some(ConnectOptions::new().with_user("root", "secret"))).await;
     root.auth_disable().await.unwrap();

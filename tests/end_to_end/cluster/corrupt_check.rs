@@ -72,12 +72,12 @@ async fn repaired_under_writes(cluster: &mut Cluster, at: usize) {
         acknowledged
     };
     let kept = cluster.member(at).data.join("state/damaged");
-    let waiting = async {
+    let repair = async {
         let has_reported = || async { cluster.report().await?.to_string().contains("has repaired it").then_some(()) };
         eventually("the member reports its repair", has_reported).await;
         is_repaired.store(true, Relaxed);
     };
-    let (acknowledged, ()) = tokio::join!(writing, waiting);
+    let (acknowledged, ()) = tokio::join!(writing, repair);
     assert!(fs::read_dir(&kept).unwrap().count() > 1, "the damaged files are kept");
     let credentials = cluster.path("credentials");
     let alerts = ["mesh", "alerts", "--credentials", &credentials, "--server", &cluster.member(at).mesh.to_string()];

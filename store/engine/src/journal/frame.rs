@@ -114,7 +114,7 @@ pub(super) fn length(bytes: u32) -> usize {
 /// Counts the sectors of a frame that are all zeros, except for that of its header. `frame` is at `offset` in its file,
 /// and has no padding.
 pub(super) fn blank_sectors(frame: &[u8], offset: u64) -> u32 {
-    let in_first_sector = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
+    let in_first_sector = SECTOR_BYTES - usize::try_from(offset % SECTOR_BYTES as u64).expect("less than a sector");
     let others = frame.get(in_first_sector..).unwrap_or_default();
     others.chunks(SECTOR_BYTES).map(|sector| u32::from(is_blank(sector))).sum()
 }

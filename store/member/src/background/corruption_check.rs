@@ -333,12 +333,12 @@ enum Verdict {
 }
 
 fn judge<H: Ord>(leader: MemberId, voters: &BTreeSet<MemberId>, hashes: &BTreeMap<MemberId, H>) -> Verdict {
-    let votes = |hash: &H| voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
-    let Some(best) = hashes.values().max_by_key(|hash| (votes(hash), hashes.get(&leader) == Some(hash))) else {
+    let support = |hash: &H| voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
+    let Some(best) = hashes.values().max_by_key(|hash| (support(hash), hashes.get(&leader) == Some(hash))) else {
         return Verdict::Undecided(Vec::new());
     };
     let differing: Vec<_> = hashes.iter().filter(|(_, hash)| *hash != best).map(|(member, _)| *member).collect();
-    if 2 * votes(best) > voters.len() {
+    if 2 * support(best) > voters.len() {
         Verdict::Majority(differing)
     } else if voters.iter().all(|voter| hashes.contains_key(voter)) {
         Verdict::Plurality(differing)
