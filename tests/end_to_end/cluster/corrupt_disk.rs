@@ -1,4 +1,4 @@
-//! A member with a corrupt disk is rebuilt from the others.
+//! A member with a corrupt log is replaced, and one with a corrupt table repairs itself.
 
 use std::{
     fs::{self, File},
@@ -29,10 +29,10 @@ async fn hash(cluster: &Cluster, at: usize) -> Option<(u32, i64)> {
     Some((hash.hash, hash.revision.get()))
 }
 
-/// Corrupts the file and offset that `choose` returns, and rebuilds the member as `docs/operations/members.md` says.
-async fn corrupt_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnce(&Path) -> (PathBuf, u64)) -> usize {
-    let (file, position) = choose(&cluster.member(at).data);
-    flip(&file, position);
+/// Corrupts the log, and replaces the member as `docs/operations/members.md` says.
+async fn corrupt_and_replace(cluster: &mut Cluster, at: usize) -> usize {
+    let file = largest(&cluster.member(at).data.join("log"), "journal");
+    flip(&file, 5_000);
     cluster.spawn(at);
     let (code, log) = cluster.wait_for_exit(at).await;
     let name = file.file_name().unwrap().to_str().unwrap();
@@ -56,17 +56,16 @@ async fn a_corrupt_member_is_rebuilt_by_one_command() {
         cluster.client().put(Put::new(format!("k{number:03}"), "v".repeat(2_000))).await.unwrap();
     }
     cluster.stop(2).await;
-    let third = corrupt_and_rebuild(&mut cluster, 2, |data| (largest(&data.join("log"), "journal"), 5_000)).await;
+    let third = corrupt_and_replace(&mut cluster, 2).await;
 
     cluster.stop(1).await;
-    // At startup RocksDB flushes its WAL to SST files.
+    let state = cluster.member(1).data.join("state");
+    flip(&largest(&state.join("db-1"), "sst"), 200);
     cluster.start(1).await;
-    cluster.stop(1).await;
-    let second = corrupt_and_rebuild(&mut cluster, 1, |data| (largest(&data.join("state/db-1"), "sst"), 200)).await;
+    assert!(state.join("damaged").exists());
 
     let hashes = || async {
-        let (first, second, third) =
-            (hash(&cluster, 0).await?, hash(&cluster, second).await?, hash(&cluster, third).await?);
+        let (first, second, third) = (hash(&cluster, 0).await?, hash(&cluster, 1).await?, hash(&cluster, third).await?);
         (first == second && second == third).then_some(())
     };
     eventually("equal hashes", hashes).await;

@@ -49,7 +49,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.member.v1.Membership", "ListAddresses", "vea"),
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
-    ("meshstore.member.v1.Peers", "ListMembers Hash DiskSpace Renew LeaseTimeToLive", ""),
+    ("meshstore.member.v1.Peers", "ListMembers HashState DoubtState FetchState DiskSpace Renew LeaseTimeToLive", ""),
     ("meshstore.mesh.v1.Explain", "Explain SuggestPolicies", "vea"),
     ("meshstore.mesh.v1.Explain", "Plan", "ea"),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
