@@ -161,12 +161,11 @@ pub struct HashStateResponse {
 pub struct DoubtStateRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<CallHeader>,
-    /// For the member's log and its alert. Empty if a comparison has proven the state, which ends every doubt.
+    /// What differs, for the member's log and its alert.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// A majority agrees on another state, so the member repairs itself. Otherwise it only keeps its state to itself.
-    #[prost(bool, tag = "3")]
-    pub is_outvoted: bool,
+    #[prost(enumeration = "Verdict", tag = "3")]
+    pub verdict: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DoubtStateResponse {}
@@ -232,6 +231,39 @@ pub struct Lease {
     pub id: i64,
     #[prost(uint64, tag = "2")]
     pub remaining_ms: u64,
+}
+/// What a comparison has shown about the state of one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Verdict {
+    /// It differs from another state. The member keeps it to itself.
+    Disputed = 0,
+    /// A majority agrees on another state, so the member repairs itself.
+    Outvoted = 1,
+    /// It is right, which ends every doubt.
+    Proven = 2,
+}
+impl Verdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Disputed => "VERDICT_DISPUTED",
+            Self::Outvoted => "VERDICT_OUTVOTED",
+            Self::Proven => "VERDICT_PROVEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERDICT_DISPUTED" => Some(Self::Disputed),
+            "VERDICT_OUTVOTED" => Some(Self::Outvoted),
+            "VERDICT_PROVEN" => Some(Self::Proven),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod membership_client {

@@ -21,7 +21,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::member::{CallHeader, DoubtStateRequest, HashStateRequest, HashStateResponse};
+use proto::member::{CallHeader, DoubtStateRequest, HashStateRequest, HashStateResponse, Verdict};
 use raft::{Member, MemberId, Role};
 use store::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::time::{Instant, sleep, timeout};
@@ -158,7 +158,7 @@ impl Pass<'_> {
         let originals = agreeing.intersection(&voters).filter(|id| !self.copies.contains(id)).count();
         if 2 * originals > voters.len() || voters.is_subset(&agreeing) {
             for member in agreeing {
-                if tell(self.core, member, "", false).await.is_err() {
+                if tell(self.core, member, Verdict::Proven, "").await.is_err() {
                     self.members.remove(&member);
                 }
             }
@@ -185,18 +185,18 @@ impl Pass<'_> {
         self.members.retain(|member| hashes.contains_key(member));
         let reason = |whose: &str| format!("at entry {index}, its state differed from that of {whose}");
         match judge(core.member, &voters(core), &self.copies, &hashes) {
-            Verdict::Majority(differing) => {
+            Agreement::Majority(differing) => {
                 doubt(core, &differing, &reason("the majority")).await;
                 self.outvoted.extend(differing.iter().map(|member| (*member, reason("the majority"))));
                 let right = hashes.iter().find(|(member, _)| !differing.contains(member));
                 return Ok(right.map_or_default(|(_, hash)| hash.next.clone()));
             }
-            Verdict::Plurality(corrupt) => {
+            Agreement::Plurality(corrupt) => {
                 doubt(core, &corrupt, &reason("others, and no majority agreed")).await;
                 raise_alarms(core, &corrupt).await?;
             }
-            Verdict::Undecided(all) if all.is_empty() => {}
-            Verdict::Undecided(all) => {
+            Agreement::Undecided(all) if all.is_empty() => {}
+            Agreement::Undecided(all) => {
                 doubt(core, &all, &reason("another member, and too few responded with a state of their own")).await;
                 if self.undecided_since.get_or_insert_with(Instant::now).elapsed() > UNDECIDED_MAX {
                     self.undecided_since = None;
@@ -212,7 +212,7 @@ impl Pass<'_> {
         let voters = voters(self.core);
         let intact: Vec<_> = self.members.intersection(&voters).filter(|id| !self.outvoted.contains_key(id)).collect();
         match intact[..] {
-            _ if 2 * intact.len() > voters.len() => self.core.standing.doubt(reason.to_owned(), true),
+            _ if 2 * intact.len() > voters.len() => self.core.standing.judge(Verdict::Outvoted, reason.to_owned()),
             // The next leader needs this member's hashes to find a majority in each range.
             [next, ..] => {
                 let transferred = self.core.raft.transfer_leadership(*next).await;
@@ -232,7 +232,7 @@ impl Pass<'_> {
             let remaining = running - usize::from(voters.contains(member) && self.members.contains(member));
             if 2 * remaining > voters.len() {
                 running = remaining;
-                if tell(self.core, *member, reason, true).await.is_err() {
+                if tell(self.core, *member, Verdict::Outvoted, reason).await.is_err() {
                     self.members.remove(member);
                 }
             }
@@ -279,20 +279,21 @@ async fn doubt(core: &Core, doubted: &[MemberId], reason: &str) {
     for member in core.raft.members().iter().filter(|member| doubted.contains(&member.id)) {
         error!(member = %member.id, name = member.node.name, reason, "the state of a member differs");
         // If the call fails, a later pass finds the member again.
-        drop(tell(core, member.id, reason, false).await);
+        drop(tell(core, member.id, Verdict::Disputed, reason).await);
     }
 }
 
-/// Calls [`Standing::doubt`](crate::state_machine::standing::Standing::doubt) on `member`.
-async fn tell(core: &Core, member: MemberId, reason: &str, is_outvoted: bool) -> Result<(), Status> {
+/// Calls [`Standing::judge`](crate::state_machine::standing::Standing::judge) on `member`.
+async fn tell(core: &Core, member: MemberId, verdict: Verdict, reason: &str) -> Result<(), Status> {
     if member == core.member {
-        core.standing.doubt(reason.to_owned(), is_outvoted);
+        core.standing.judge(verdict, reason.to_owned());
         return Ok(());
     }
     let member = core.raft.members().into_iter().find(|known| known.id == member);
     let member = member.ok_or_else(|| Status::not_found("it is no longer a member"))?;
     let mut peers = core.connections.to(&member).ok_or_else(|| Status::unavailable("cannot connect to it"))?;
-    let request = DoubtStateRequest { header: Some(header(core, &member)), reason: reason.to_owned(), is_outvoted };
+    let request =
+        DoubtStateRequest { header: Some(header(core, &member)), reason: reason.to_owned(), verdict: verdict.into() };
     let told = timeout(core.request_timeout(), peers.doubt_state(request)).await;
     told.map_err(|_| Status::deadline_exceeded("no response in time"))?.map(drop)
 }
@@ -336,7 +337,7 @@ async fn raise_alarms(core: &Core, members: &[MemberId]) -> Result<(), Status> {
 
 /// What the hashes of one range show. Each variant has the members whose state is doubted.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Agreement {
     /// A majority of the voters agrees.
     Majority(Vec<MemberId>),
     /// All voters have responded with a state of their own, and no majority agrees.
@@ -350,32 +351,32 @@ fn judge<H: Ord>(
     voters: &BTreeSet<MemberId>,
     copies: &BTreeSet<MemberId>,
     hashes: &BTreeMap<MemberId, H>,
-) -> Verdict {
+) -> Agreement {
     let of_voters: BTreeSet<_> = voters.iter().filter_map(|voter| hashes.get(voter)).collect();
     let vote = |voter: &MemberId| hashes.get(voter).filter(|_| of_voters.len() == 1 || !copies.contains(voter));
     let support = |hash: &H| voters.iter().filter(|voter| vote(voter) == Some(hash)).count();
     let Some(best) = hashes.values().max_by_key(|hash| (support(hash), hashes.get(&leader) == Some(hash))) else {
-        return Verdict::Undecided(Vec::new());
+        return Agreement::Undecided(Vec::new());
     };
     let differing: Vec<_> = hashes.iter().filter(|(_, hash)| *hash != best).map(|(member, _)| *member).collect();
     if 2 * support(best) > voters.len() {
-        Verdict::Majority(differing)
+        Agreement::Majority(differing)
     } else if voters.iter().all(|voter| vote(voter).is_some()) {
-        Verdict::Plurality(differing)
+        Agreement::Plurality(differing)
     } else {
-        Verdict::Undecided(hashes.keys().copied().filter(|_| !differing.is_empty()).collect())
+        Agreement::Undecided(hashes.keys().copied().filter(|_| !differing.is_empty()).collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Verdict::*, *};
+    use super::{Agreement::*, *};
 
     #[test]
     fn only_a_majority_of_the_voters_outvotes_a_member() {
         let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<Vec<_>>();
         // The hashes begin with that of the leader. Members beyond the number of voters are learners.
-        let cases: [(&str, u64, &[u32], Verdict); 11] = [
+        let cases: [(&str, u64, &[u32], Agreement); 11] = [
             ("all have the same", 3, &[7, 7, 7], Majority(ids(&[]))),
             ("one has not", 3, &[7, 8, 7], Majority(ids(&[2]))),
             ("the leader has not", 3, &[8, 7, 7], Majority(ids(&[1]))),

@@ -84,8 +84,7 @@ impl Peers for PeersService {
         request: Request<pb::DoubtStateRequest>,
     ) -> Result<Response<pb::DoubtStateResponse>, Status> {
         self.require_leader(&request, request.get_ref().header)?;
-        let pb::DoubtStateRequest { reason, is_outvoted, .. } = request.into_inner();
-        self.core.standing.doubt(reason, is_outvoted);
+        self.core.standing.judge(request.get_ref().verdict(), request.into_inner().reason);
         Ok(Response::new(pb::DoubtStateResponse {}))
     }
 

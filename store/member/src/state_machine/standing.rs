@@ -17,6 +17,7 @@ use std::{
 use bytes::Bytes;
 use engine::{Databases, EngineDir, OwnedSnapshot};
 use parking_lot::Mutex;
+use proto::member::Verdict;
 use raft::MemberId;
 use store::{Alarm, AlarmKind, View};
 use tokio::{
@@ -98,10 +99,9 @@ impl Standing {
         taken
     }
 
-    /// Records a mismatch. If the member `is_outvoted`, it stops and repairs itself. An empty `reason` means that a
-    /// comparison has proven the state.
-    pub(crate) fn doubt(&self, reason: String, is_outvoted: bool) {
-        if reason.is_empty() {
+    /// Records the leader's `verdict` on this state. An outvoted member stops, and repairs itself.
+    pub(crate) fn judge(&self, verdict: Verdict, reason: String) {
+        if verdict == Verdict::Proven {
             self.end_dispute();
             if let Some(Err(error)) = self.state.databases().map(|databases| databases.set_copied(false)) {
                 warn!(%error, "cannot remove the mark of a copied state");
@@ -110,7 +110,7 @@ impl Standing {
         }
         *self.dispute.lock() = Some(reason.clone());
         self.confirmed_term.store(0, Relaxed);
-        if is_outvoted {
+        if verdict == Verdict::Outvoted {
             // The first reason is kept.
             self.outvoted.set(reason).ok();
         }
