@@ -393,7 +393,7 @@ impl ControlPlanePort {
             ca_log: Some(ca_log),
             decoded_bytes_max,
             budgets: Some(budgets),
-            checks_local_users: false,
+            admits_all_users: false,
         };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };

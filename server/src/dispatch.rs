@@ -94,8 +94,8 @@ pub(super) struct Services {
     pub(super) decoded_bytes_max: Option<usize>,
     /// The budgets of callers. `None` for a store without a mesh.
     pub(super) budgets: Option<Budgets>,
-    /// The listener is plaintext on loopback, and the store is told of each [`OtherLocalUser`].
-    pub(super) checks_local_users: bool,
+    /// `--insecure-plaintext` is set. Without it, the store is told if a plaintext client is an [`OtherLocalUser`].
+    pub(super) admits_all_users: bool,
 }
 
 impl Services {
@@ -111,7 +111,7 @@ impl Services {
             ca_log: None,
             decoded_bytes_max: None,
             budgets: None,
-            checks_local_users: false,
+            admits_all_users: false,
         }
     }
 
@@ -161,7 +161,9 @@ impl Router for Services {
         Dispatcher {
             budgets: self.budgets.as_ref().and_then(of_connection),
             is_store_open: !self.has_mesh_certificate && self.dashboard.is_none(),
-            other_user: self.checks_local_users.then(|| other_local_user(connection)).flatten(),
+            other_user: (!connection.is_tls() && !self.admits_all_users)
+                .then(|| other_local_user(connection))
+                .flatten(),
             caller,
             services: Arc::new(services),
             peer: connection.peer().clone(),

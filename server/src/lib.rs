@@ -261,8 +261,8 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
         let budgets = mesh.as_ref().map(ControlPlanePort::budgets);
         let oidc_issuer = issuer.clone().filter(|_| matches!(kind, ListenerKind::Clients | ListenerKind::Http));
         let ca_log = issuer.clone().map(certificate_log::of);
-        let checks_local_users = !secure && !settings.insecure_plaintext;
-        let services = Services { http, oidc_issuer, ca_log, budgets, checks_local_users, ..services };
+        let admits_all_users = settings.insecure_plaintext;
+        let services = Services { http, oidc_issuer, ca_log, budgets, admits_all_users, ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners
