@@ -45,7 +45,7 @@ impl Alarm {
 ///
 /// Scheduled backups then resume, and in time replace those that have the lost keys.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore store accept-loss")]
+#[command(after_help = "Example:\n  kubectl -n meshstore-system exec meshstore-0 -- meshstore store accept-loss")]
 pub(crate) struct AcceptLossArgs {}
 
 impl AcceptLossArgs {

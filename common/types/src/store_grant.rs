@@ -13,6 +13,8 @@ pub const KEY_PREFIX: &str = "/mesh/store-grants/";
 /// A store that was rebuilt without the keys of applications starts with this key, and refuses their calls until an
 /// administrator deletes it.
 pub const DATA_LOST_KEY: &str = "/mesh/data-lost";
+/// What a member's status has among its errors while [`DATA_LOST_KEY`] exists. Each refusal begins with it, too.
+pub const DATA_LOST_ERROR: &str = "etcdserver: the store has lost the keys of applications";
 
 /// Access of service accounts to the keys with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]

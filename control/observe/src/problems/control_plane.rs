@@ -8,6 +8,7 @@ use compiler::{
 };
 use proto::mesh::{BackendState, ObservedMember};
 use resources::kinds::rollout::Phase;
+use types::store_grant::DATA_LOST_ERROR;
 
 use super::{
     kinds::{self, Kind},
@@ -105,7 +106,7 @@ fn check_member(member: &ObservedMember, observed: &Observations, found: &mut Pr
             let place = if name.is_empty() { String::new() } else { format!(" for the member {name}") };
             let summary = format!("The store has the alarm {alarm}{place}, and rejects writes.");
             found.add(kinds::STORE_ALARM, &[("member", name), ("alarm", alarm)], &summary);
-        } else if error.ends_with("has lost the keys of applications") {
+        } else if error == DATA_LOST_ERROR {
             found.add(kinds::STORE_LOST, &[], "The store has lost the keys of applications, and refuses their calls.");
         } else if error.ends_with("the disk is nearly full") {
             found.add(kinds::DISK_FULL, &subject, &format!("At the member {name}, the disk is nearly full."));

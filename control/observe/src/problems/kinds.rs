@@ -91,7 +91,7 @@ kinds! {
         "'meshstore cluster members' shows each member, and docs/operations/storage.md says how to recover.";
     STORE_LOST: "MeshStoreDataLost", Critical, Some(0), 0,
         "The mesh was rebuilt after the loss of all volumes, without the keys of applications. The store refuses their calls.",
-        "Restore a backup, or run 'meshstore store accept-loss'. See docs/operations/kubernetes.md.";
+        "Restore a backup, or run 'meshstore store accept-loss' in a server's pod. See docs/operations/kubernetes.md.";
     DISK_FULL: "MeshDiskNearlyFull", Critical, Some(0), 10,
         "Only the reserve is left on the disk of a member.",
         "Free space on that disk. The member stops once its reserve is used up.";

@@ -110,7 +110,7 @@ groups:
     for: 0s
     keep_firing_for: 0s
     labels: {severity: critical}
-    annotations: {summary: "The mesh was rebuilt after the loss of all volumes, without the keys of applications. The store refuses their calls.", description: "Restore a backup, or run 'meshstore store accept-loss'. See docs/operations/kubernetes.md."}
+    annotations: {summary: "The mesh was rebuilt after the loss of all volumes, without the keys of applications. The store refuses their calls.", description: "Restore a backup, or run 'meshstore store accept-loss' in a server's pod. See docs/operations/kubernetes.md."}
   - alert: MeshDiskNearlyFull
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshDiskNearlyFull"}) == 1
     for: 0s

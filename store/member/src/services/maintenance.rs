@@ -10,7 +10,7 @@ use store::{Alarm, AlarmChange, AlarmKind, AlarmResponse};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::Revision;
+use types::{Revision, store_grant::DATA_LOST_ERROR};
 
 use crate::{
     ETCD_API_VERSION,
@@ -20,7 +20,7 @@ use crate::{
     wire::{
         convert::{alarm_kind, alarm_member, alarm_type},
         status::{
-            DATA_LOST, bad_leader_transferee, database_failed, downgrades_by_export, invalid_downgrade_version,
+            bad_leader_transferee, database_failed, downgrades_by_export, invalid_downgrade_version,
             no_downgrade_in_progress, not_changed, not_leader, unknown_enum, unknown_method,
             wrong_downgrade_version_format,
         },
@@ -58,7 +58,7 @@ impl Maintenance for MaintenanceService {
         // Only the leader learns when a mismatch has ended.
         let dispute = core.standing.dispute().filter(|_| raft.leader == Some(core.member));
         let dispute = dispute.map(|reason| format!("etcdserver: damaged state: {reason}"));
-        let lost = core.has_lost_data()?.then(|| DATA_LOST.to_owned());
+        let lost = core.has_lost_data()?.then(|| DATA_LOST_ERROR.to_owned());
         let alarms = core.view.alarms().into_iter().map(alarm_text);
         Ok(Response::new(pb::StatusResponse {
             header: Some(core.header(core.view.revision())),

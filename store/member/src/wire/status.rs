@@ -13,7 +13,7 @@ use raft::{MemberId, MembershipChangeError, ProposeError, ReadError};
 use store::{AuthRejection, CommandResponse, Failure, GrantExceeded, Rejection};
 use tonic::Status;
 use tracing::error;
-use types::{LeaseId, SpiffeId};
+use types::{LeaseId, SpiffeId, store_grant::DATA_LOST_ERROR};
 
 /// The store rejected a request.
 pub(crate) fn rejected(rejection: &Rejection) -> Status {
@@ -181,13 +181,11 @@ pub(crate) fn other_local_user(uid: Option<u32>) -> Status {
     ))
 }
 
-/// The text of [`data_lost`], which the member's status also has among its errors.
-pub(crate) const DATA_LOST: &str = "etcdserver: the store has lost the keys of applications";
-
 /// An application has called a store that was rebuilt without its keys. Clients try again at this code.
 pub(crate) fn data_lost() -> Status {
     Status::unavailable(format!(
-        "{DATA_LOST}: an administrator has to restore a backup, or run 'meshstore store accept-loss'"
+        "{DATA_LOST_ERROR}: an administrator has to restore a backup, or run 'meshstore store accept-loss' in a \
+         server's pod"
     ))
 }
 
