@@ -12,6 +12,7 @@ use resources::{
     Id, ROOT_NAMESPACE, SourceText, Spec,
     kinds::{
         authorization_policy::{AuthorizationPolicy, Operation, Rule, is_dry_run},
+        gateway_api::GATEWAY_LABEL,
         service::Service,
         workload_entry::WorkloadEntry,
     },
@@ -19,6 +20,9 @@ use resources::{
 };
 
 use super::Labels;
+
+/// The labels that name an application, as opposed to its version, its tier or its team.
+const NAME_LABELS: [&str; 5] = ["app", "app.kubernetes.io/name", "k8s-app", "istio", GATEWAY_LABEL];
 
 /// The proxy of a workload, with all its labels.
 pub(super) struct Workload {
@@ -117,15 +121,14 @@ impl<'a> PresentPolicies<'a> {
         (!policies.is_empty()).then(|| format!("ALLOW policies are additive, so another one could bypass {policies}"))
     }
 
-    /// A workload for each selector that shares a label with that of the draft, with the labels of both.
+    /// A workload for each selector that may overlap with that of the draft, with the labels of both.
     fn absent_workloads(&self, draft: &Draft) -> Vec<Workload> {
-        let is_related = |labels: &Labels| labels.iter().any(|(key, value)| draft.selector.get(key) == Some(value));
         let workload = |&(namespace, labels): &(&str, &Labels)| {
             let namespace = if namespace == ROOT_NAMESPACE { &*draft.id.namespace } else { namespace }.to_owned();
             let labels = labels.clone().into_iter().chain(draft.selector.clone()).collect();
             Workload::new(self.compiled, ProxyProperties { namespace, labels, ..ProxyProperties::default() }.into())
         };
-        self.selectors.iter().filter(|(_, labels)| is_related(labels)).map(workload).collect()
+        self.selectors.iter().filter(|(_, labels)| may_overlap(labels, &draft.selector)).map(workload).collect()
     }
 
     /// Why a policy without rules must not be applied under this name. `left_out`: the called workloads that get no
@@ -138,6 +141,14 @@ impl<'a> PresentPolicies<'a> {
         let breaks = affected.any(|workload| self.compiled.allow_policies_of(&workload.proxy).is_empty());
         breaks.then_some("it would deny the calls to workloads that have no ALLOW policy, and get none here")
     }
+}
+
+/// Whether one workload could match both selectors. Not if they differ in a label, or name different applications.
+fn may_overlap(left: &Labels, right: &Labels) -> bool {
+    let [left_names, right_names] =
+        [left, right].map(|labels| BTreeSet::from_iter(NAME_LABELS.iter().filter_map(|key| labels.get(*key))));
+    left.iter().all(|(key, value)| right.get(key).is_none_or(|other| other == value))
+        && (left_names.is_empty() || right_names.is_empty() || !left_names.is_disjoint(&right_names))
 }
 
 /// Whether a suggested rule allows no more than a stored one. False for a stored rule of another form.

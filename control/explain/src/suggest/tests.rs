@@ -30,7 +30,7 @@ const WORKLOADS: [(&str, &str); 6] = [
     ("default", "app=api version=v1"),
     ("default", "istio=ingress"),
     ("istio-system", "app=api"),
-    ("default", "app=orders version=v3"),
+    ("default", "app=orders version=v3 track=canary"),
 ];
 /// The callers' service accounts. The last has no identity.
 const CALLERS: [&str; 3] = ["shop", "batch", ""];
@@ -46,12 +46,13 @@ const NAMES: [&str; 7] = [
     "default/default-deny",
     "istio-system/default-deny",
 ];
-const SCOPES: [&str; 8] = [
+const SCOPES: [&str; 9] = [
     "",
     "selector: {matchLabels: {app: orders}},",
     "selector: {matchLabels: {app: orders}},",
     "selector: {matchLabels: {version: v2}},",
     "selector: {matchLabels: {app: orders, version: v3}},",
+    "selector: {matchLabels: {track: canary}},",
     "selector: {matchLabels: {app: api}},",
     "selector: {matchLabels: {istio: ingress}},",
     "targetRefs: [{kind: Service, name: orders}],",
@@ -241,8 +242,10 @@ fn a_callee_is_left_out_only_if_its_policy_could_open_or_break_a_call() {
         (jwt("app: api"), false, ALL),
         (jwt("app: orders"), false, WITHOUT_ORDERS),
         (jwt("istio: ingress"), false, "orders-observed default-deny"),
-        // The default deny would break v1.
-        (jwt("version: v2"), false, "ingress-observed"),
+        // Any workload may get these labels. The default deny would break those that lack them.
+        (jwt("version: v2"), false, ""),
+        (jwt("track: canary"), false, ""),
+        (jwt("app.kubernetes.io/name: orders"), false, "ingress-observed"),
         (jwt("app: orders, version: v3"), false, "ingress-observed"),
         (policy("a", "action: DENY, rules: [{}]"), false, ALL),
         (earlier(false), false, ALL),
