@@ -108,6 +108,8 @@ expect_same_mesh
 
 step "applications are refused until the loss is accepted"
 expect MeshStoreDataLost on 1 mesh alerts
+backup() { "$MESHSTORE" backup "$(mktemp -d)" --keep 1 --passphrase-file <(echo a passphrase of the test) 2>&1; }
+expect 'no backup is taken' backup
 if [ "${ETCDCTL_IMAGE:-}" ]; then
   on 0 put /app/color blue
   "$MESHSTORE" mesh apply -f - <<<'{apiVersion: meshstore.io/v1, kind: StoreGrant, metadata: {name: app, namespace: istio-system}, spec: {prefix: /app/, readers: [meshstore-servers/default]}}'

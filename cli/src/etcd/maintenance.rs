@@ -43,7 +43,7 @@ impl Alarm {
 
 /// Serves applications again without their keys, after the loss of all volumes on Kubernetes
 ///
-/// Scheduled backups then resume, and in time replace those that have the lost keys.
+/// Backups then resume, and in time replace those that have the lost keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  kubectl -n meshstore-system exec meshstore-0 -- meshstore store accept-loss")]
 pub(crate) struct AcceptLossArgs {}

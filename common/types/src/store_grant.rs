@@ -15,6 +15,9 @@ pub const KEY_PREFIX: &str = "/mesh/store-grants/";
 pub const DATA_LOST_KEY: &str = "/mesh/data-lost";
 /// What a member's status has among its errors while [`DATA_LOST_KEY`] exists. Each refusal begins with it, too.
 pub const DATA_LOST_ERROR: &str = "etcdserver: the store has lost the keys of applications";
+/// Why backups fail meanwhile: they would in time replace those that have the lost keys.
+pub const NO_BACKUP_ERROR: &str =
+    "no backup is taken until one is restored, or the loss of the applications' keys is accepted";
 
 /// Access of service accounts to the keys with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]

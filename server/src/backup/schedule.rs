@@ -18,7 +18,7 @@ use client::{Client, Get, Put, membership::IssuingCa};
 use member::wire_ca;
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::{info, warn};
-use types::store_grant::DATA_LOST_KEY;
+use types::store_grant::{DATA_LOST_KEY, NO_BACKUP_ERROR};
 
 use super::{Bucket, BucketUrl, Header, new_name, older_than, parse_name, read_passphrase, save};
 use crate::job::Job;
@@ -115,10 +115,7 @@ impl Backups {
             passphrase.with_context(|| format!("cannot use the passphrase in {}", passphrase_file.display()))?;
         let later_changes = self.issuer.ca_log().trust_bundle_changes();
         // Without this linearizable read, a member that is cut off would save stale state.
-        ensure!(
-            self.store.get(Get::key(DATA_LOST_KEY)).await?.count == 0,
-            "no backup is taken until one is restored, or the loss of the applications' keys is accepted"
-        );
+        ensure!(self.store.get(Get::key(DATA_LOST_KEY)).await?.count == 0, NO_BACKUP_ERROR);
         // The CA's keys are read before the snapshot. If a rotation replaces them meanwhile, the snapshot has the later
         // ones.
         let header = Header::new(&trust_domain, &self.ca_keys().await?);

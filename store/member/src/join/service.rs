@@ -16,6 +16,7 @@ use raft::{Member, MemberId, MembershipChangeError, Node};
 use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
+use types::store_grant::NO_BACKUP_ERROR;
 
 use crate::{
     clock::unix_time,
@@ -113,6 +114,9 @@ impl Membership for JoinService {
         // The read index keeps a member that is cut off from the leader from returning stale state for every scheduled
         // backup.
         self.core.wait_for_read_index().await?;
+        if self.core.has_lost_data()? {
+            return Err(Status::failed_precondition(NO_BACKUP_ERROR));
+        }
         // The CA's keys are read before the snapshot. If a rotation replaces them meanwhile, the snapshot has the later
         // ones.
         let keys = Some(export(self.core.config.workload_ca_keys()).await?);
