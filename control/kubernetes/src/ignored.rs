@@ -85,17 +85,31 @@ pub(crate) fn ignored_settings(
         return vec![Ignored { message, may_guard_access: true }];
     }
     let metadata = &object["metadata"];
-    let name = text(&metadata["name"]);
-    let is_never_injected = kind == "Namespace" && (name == own_namespace || NEVER_INJECTED.contains(&name));
+    let namespace = text(&metadata[if kind == "Namespace" { "name" } else { "namespace" }]);
+    let is_never_injected = namespace == own_namespace || NEVER_INJECTED.contains(&namespace);
     // Charts copy a label to all their objects, but it asks for a proxy only on these. It is harmless if they have one.
     let has_proxy = has_proxy(kind, object, labels);
     let lacks_proxy = matches!(kind, "Namespace" | "Pod") && !has_proxy;
-    let is_injected = labels.istio_injection || metadata["labels"].get(INJECT_LABEL).is_some();
+    let is_injected =
+        labels.istio_injection || matches!(text(&metadata["labels"][INJECT_LABEL]), "enabled" | "disabled");
     let of_label = |(key, value): (&str, &str)| {
         let ignored = |reason: &str, may_guard_access| {
             Some(Ignored { message: format!("the label {key} has no effect: {reason}"), may_guard_access })
         };
+        let how_to_inject = format!("add {INJECT_LABEL}=enabled, or install with the value istioInjection");
         match key {
+            INJECT_LABEL if lacks_proxy && !is_never_injected && !matches!(value, "enabled" | "disabled") => {
+                ignored("write enabled or disabled", true)
+            }
+            ISTIO_INJECT_LABEL | ISTIO_REVISION_LABEL
+                if kind == "Pod"
+                    && lacks_proxy
+                    && !is_injected
+                    && !is_never_injected
+                    && lacks_sidecar_of_istio(object) =>
+            {
+                ignored(&how_to_inject, true)
+            }
             INJECT_LABEL | ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL
                 if kind != "Namespace" || value == "disabled" =>
             {
@@ -103,7 +117,7 @@ pub(crate) fn ignored_settings(
             }
             MODE_LABEL | ISTIO_MODE_LABEL | WAYPOINT if value == "none" => None,
             INJECT_LABEL | ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL | MODE_LABEL | ISTIO_MODE_LABEL
-                if is_never_injected =>
+                if kind == "Namespace" && is_never_injected =>
             {
                 ignored(
                     "the pods of this namespace never get a sidecar or another proxy, because proxies depend on them",
@@ -112,8 +126,7 @@ pub(crate) fn ignored_settings(
             }
             ISTIO_INJECTION_LABEL | ISTIO_REVISION_LABEL if !is_injected => {
                 let asks_for_sidecars = HonouredLabels { istio_injection: true, ..labels }.add_to_mesh(metadata);
-                let advice = format!("add {INJECT_LABEL}=enabled, or install with the value istioInjection");
-                ignored(&advice, asks_for_sidecars && lacks_proxy)
+                ignored(&how_to_inject, asks_for_sidecars && lacks_proxy)
             }
             MODE_LABEL if value != "node" => ignored("write node or none", lacks_proxy),
             MODE_LABEL if !labels.node_mode => ignored("install with the value nodeAgent.enabled", lacks_proxy),
@@ -191,6 +204,12 @@ fn has_proxy(kind: &str, object: &Value, labels: HonouredLabels) -> bool {
     }
 }
 
+/// Whether a pod with a label of Istio's injector has no sidecar, although that injector would give it one.
+fn lacks_sidecar_of_istio(pod: &Value) -> bool {
+    let opts_out = |field: &str| pod["metadata"][field].get(ISTIO_INJECT_LABEL).is_some_and(|value| value != "true");
+    !opts_out("labels") && !opts_out("annotations") && pod["spec"]["hostNetwork"] != true && !istio::has_proxy(pod)
+}
+
 /// Whether an object is a `TrafficExtension` for WebAssembly. The mesh ignores it, like a `WasmPlugin`. As an invalid
 /// resource, it would fail all requests of its workloads.
 pub(crate) fn is_wasm_extension(kind: &str, object: &Value) -> bool {
@@ -219,6 +238,7 @@ mod tests {
             ("Namespace", "a", "labels", ISTIO_INJECTION_LABEL, "enabled", Some(true)),
             ("Namespace", "a", "labels", ISTIO_REVISION_LABEL, "stable", Some(true)),
             ("Namespace", "a", "labels", INJECT_LABEL, "enabled", None),
+            ("Namespace", "a", "labels", INJECT_LABEL, "true", Some(true)),
             ("Namespace", "kube-system", "labels", INJECT_LABEL, "enabled", Some(false)),
             ("Namespace", "a", "annotations", "sidecar.istio.io/proxyCPU", "1", None),
             ("Namespace", "a", "annotations", "sidecar.istio.io/logLevel", "info", Some(false)),
@@ -226,6 +246,9 @@ mod tests {
             ("Pod", "a", "annotations", "inject.istio.io/templates", "gateway", Some(false)),
             ("Pod", "a", "annotations", "notistio.io/a", "", None),
             ("Pod", "a", "labels", "service.istio.io/canonical-name", "a", None),
+            ("Pod", "a", "labels", ISTIO_INJECT_LABEL, "true", Some(true)),
+            ("Pod", "a", "labels", ISTIO_INJECT_LABEL, "false", None),
+            ("Pod", "a", "labels", ISTIO_REVISION_LABEL, "stable", Some(true)),
             ("Service", "a", "labels", "istio.io/persistent-session", "a", Some(false)),
             ("Service", "a", "labels", ISTIO_MODE_LABEL, "ambient", Some(false)),
             ("Service", "a", "labels", WAYPOINT, "a", Some(true)),
@@ -238,6 +261,22 @@ mod tests {
                 json!({"apiVersion": "gateway.networking.k8s.io/v1", "metadata": {"name": name, field: {key: value}}});
             let found = ignored_settings(kind, &object, "mesh", HonouredLabels::default());
             assert_eq!(found.first().map(|one| one.may_guard_access), may_guard_access, "{kind} {name} {key}");
+        }
+    }
+
+    #[test]
+    fn a_pod_misses_no_sidecar_that_it_has_or_that_istio_would_not_give_it() {
+        for patch in [
+            json!({"spec": {"initContainers": [{"name": CONTAINER}]}}),
+            json!({"spec": {"containers": [{"name": "istio-proxy", "image": "proxyv2"}]}}),
+            json!({"spec": {"hostNetwork": true}}),
+            json!({"metadata": {"namespace": "kube-system"}}),
+            json!({"metadata": {"labels": {ISTIO_INJECT_LABEL: "false"}}}),
+            json!({"metadata": {"labels": {INJECT_LABEL: "disabled"}}}),
+        ] {
+            let mut pod = json!({"metadata": {"labels": {ISTIO_REVISION_LABEL: "stable"}}});
+            json_patch::merge(&mut pod, &patch);
+            assert_eq!(ignored_settings("Pod", &pod, "mesh", HonouredLabels::default()), [], "{patch}");
         }
     }
 
