@@ -9,6 +9,9 @@ use tokio::process::Command;
 const ROUTES: &str = "
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}]}}
 ---
+{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge},
+ spec: {gatewayClassName: meshstore, listeners: [{name: http, port: 8080, protocol: HTTP}]}}
+---
 {apiVersion: v1, kind: Secret, metadata: {name: users}, stringData: {
   auth: 'ann:$apr1$zYqDBNpS$8iZN62N00yygy1H1aesFQ1', cookie-secret: secret-of-the-cookies-with-32-bytes}}
 ---
@@ -24,7 +27,7 @@ const ROUTES: &str = "
    {path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}}";
 
 /// Each resource, the document that applies it on top of [`ROUTES`], and a part of its error.
-const FAULTS: [(&str, &str, &str); 4] = [
+const FAULTS: [(&str, &str, &str); 7] = [
     (
         "RouteSettings default/inside",
         "{apiVersion: meshstore.io/v1, kind: RouteSettings, metadata: {name: inside},
@@ -51,6 +54,29 @@ const FAULTS: [(&str, &str, &str); 4] = [
           spec: {ingressClassName: meshstore, defaultBackend: {service: {name: web, port: {number: 80}}}}}",
         "requests get status 503",
     ),
+    (
+        "HTTPRoute default/plugins",
+        "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute,
+          metadata: {name: plugins, annotations: {konghq.com/plugins: key-auth}},
+          spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}}",
+        "HTTPRoute default/plugins has the annotation konghq.com/plugins",
+    ),
+    (
+        "Ingress default/bank",
+        "{apiVersion: v1, kind: Service, spec: {ports: [{name: http, port: 80}]},
+          metadata: {name: bank, annotations: {cloud.google.com/load-balancer-type: Internal, haproxy.org/allow-list: 10.0.0.0/8}}}\n---
+         {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: bank},
+          spec: {ingressClassName: meshstore, rules: [{host: bank.test, http: {paths: [
+            {path: /, pathType: Prefix, backend: {service: {name: bank, port: {number: 80}}}}]}}]}}",
+        "Service default/bank has the annotation haproxy.org/allow-list",
+    ),
+    (
+        "Gateway default/typo",
+        "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: typo},
+          spec: {gatewayClassName: meshstore, listeners: [{name: https, port: 8443, protocol: HTTPS,
+            tls: {certificateRefs: [{name: users}], options: {gateway.istio.io/tls-termination-mode: MUTUAL}}}]}}",
+        "tls-terminate-mode is misspelled",
+    ),
 ];
 
 #[tokio::test]
@@ -58,10 +84,10 @@ async fn a_protection_that_would_not_be_enforced_is_rejected() {
     let mesh = Mesh::start(&[]).await;
     mesh.apply_text("routes.yaml", ROUTES).await;
     let file = mesh.path("fault.yaml");
-    for (resource, document, expected) in FAULTS {
+    for (_, document, expected) in FAULTS {
         fs::write(&file, document).unwrap();
-        // An Ingress is stored with closed routes, unless the command is strict.
-        let strict = format!("--strict={}", resource.starts_with("Ingress"));
+        // An annotation closes its routes, and is rejected only if the command is strict.
+        let strict = format!("--strict={}", document.contains("annotations"));
         let rejection = mesh.mesh(&["apply", "-f", &file, &strict]).await.unwrap_err();
         assert!(rejection.contains(expected), "{rejection}");
     }
@@ -101,6 +127,8 @@ async fn what_the_previous_release_has_stored_is_listed_before_the_upgrade_and_r
         "RouteSettings default/kind does not protect its routes",
         "RouteSettings default/google does not protect its routes",
         "Ingress default/admin has closed routes",
+        "Ingress default/bank has closed routes",
+        "HTTPRoute default/plugins has closed routes",
     ];
     eventually("the problems", || async {
         let alerts = mesh.json("mesh", &["alerts"]).await.to_string();
@@ -110,6 +138,7 @@ async fn what_the_previous_release_has_stored_is_listed_before_the_upgrade_and_r
     mesh.apply_text("routes.yaml", &ROUTES.replace("shop.test", "store.test")).await;
     mesh.apply_text("repair.yaml", &FAULTS[1].1.replace("HTTPRoute", "Ingress")).await;
     mesh.apply_text("repair.yaml", &FAULTS[2].1.replace("clientId", "allow: {domains: [shop.test]}, clientId")).await;
-    mesh.mesh(&["delete", "routesettings/inside", "ingress/admin"]).await.unwrap();
+    let closed = ["routesettings/inside", "ingress/admin", "ingress/bank", "httproute/plugins"];
+    mesh.mesh(&[&["delete", "gateways.gateway.networking.k8s.io/typo"], &closed[..]].concat()).await.unwrap();
     mesh.mesh(&["analyze"]).await.unwrap();
 }

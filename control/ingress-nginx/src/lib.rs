@@ -25,4 +25,5 @@ pub use annotations::Annotations;
 pub use finding::{Finding, KEY_FIELD};
 pub use parsed::NGINX_CONTROLLER;
 pub use row::{Row, Setting, VALUE_BYTES_MAX};
+pub use unknown::{guards_service, may_restrict_access};
 pub use values::{AuthUrl, AuthUrlTemplate, BackendProtocol, NextUpstream, Reference, Satisfy, VerifyClient};

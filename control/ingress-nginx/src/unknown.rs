@@ -20,7 +20,7 @@ pub(crate) const HARMLESS: &[(&str, &str)] = &[
     ),
     (
         "body sizes, buffers and connections",
-        "client-max-body-size max-body-size max-request-body-size client-body-size proxy-buffers buffering \
+        "body-size *-body-size enable-gzip proxy-buffer-number proxy-buffers buffering \
          request-buffering response-buffering keepalive upstream-zone-size max-conns maxconn-server maxqueue-server \
          pod-maxconn max-connections max-pending-requests max-requests max-retries standalone-backend dynamic-scaling \
          slots-min-free backend-server-*",
@@ -56,7 +56,7 @@ pub(crate) const HARMLESS: &[(&str, &str)] = &[
     (
         "the matching of paths",
         "router.priority priority regex-priority path-type path-handling host-aliases hostname-extension strip-path \
-         rewrite-target=/ add-base-url base-url-scheme actions.*",
+         router.pathmatcher=pathprefix rule-type=pathprefix rewrite-target=/ add-base-url base-url-scheme actions.*",
     ),
     (
         "logs, traces and labels",
@@ -81,14 +81,23 @@ pub(crate) const HARMLESS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The words in the name of a setting that restricts access when it is off.
-const PERMISSIONS: [&str; 6] = ["allow", "public", "anonymous", "skip", "disable", "insecure"];
+/// The words in the name of a setting that restricts access even with a value such as `false` or `0`.
+const PERMISSIONS: [&str; 7] = ["allow", "public", "anonymous", "skip", "disable", "insecure", "headers."];
+/// The words in the name of a protection that a controller reads from a Service.
+const SERVICE_GUARDS: [&str; 9] =
+    ["auth", "plugins", "middlewares", "allow-list", "allowlist", "whitelist", "deny-list", "denylist", "blacklist"];
 /// The endings of the names of the lists of allowed addresses.
 const ALLOW_LISTS: [&str; 5] =
     ["allow-list", "whitelist", "allowlist-source-range", "whitelist-source-range", "inbound-cidrs"];
 
-/// Whether the annotation belongs to a known controller, and may restrict access with this value.
-pub(crate) fn may_restrict_access(key: &str, value: &str) -> bool {
+/// Whether the annotation of a Service is a protection of a known controller. Clouds have many other settings there.
+pub fn guards_service(key: &str, value: &str) -> bool {
+    let is_guard = |name: &str| SERVICE_GUARDS.iter().any(|word| name.contains(word));
+    controller_setting(key).is_some_and(is_guard) && may_restrict_access(key, value)
+}
+
+/// Whether the annotation of a route belongs to a known controller, and may restrict access with this value.
+pub fn may_restrict_access(key: &str, value: &str) -> bool {
     let Some(name) = controller_setting(key) else { return false };
     let name = name.to_ascii_lowercase().replace('_', "-");
     let value = value.trim().to_ascii_lowercase();
@@ -139,6 +148,7 @@ mod tests {
             traefik.ingress.kubernetes.io/router.tls.options: mtls@file
             konghq.com/plugins: key-auth
             konghq.com/methods: GET
+            konghq.com/headers.x-admin: 0
             plugins.konghq.com: key-auth
             nginx.org/basic-auth-secret: users
             nginx.org/server-snippets: deny all;
@@ -172,6 +182,8 @@ mod tests {
             nginx.ingress.kubernetes.io/websocket-services: web
             nginx.ingress.kubernetes.io/add-base-url: true
             nginx.ingress.kubernetes.io/proxy_connect_timeout: 5s
+            nginx.ingress.kubernetes.io/proxy-max-body-size: 1g
+            traefik.ingress.kubernetes.io/router.pathmatcher: PathPrefix
             haproxy.org/timeout-server: 60s
             haproxy.org/allow-list: 0.0.0.0/0
             haproxy.org/ssl-passthrough: false

@@ -37,6 +37,7 @@ pub(crate) use cache::{IngressCache, MergedHost};
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};
+pub use ingress_nginx::{guards_service, may_restrict_access};
 pub(crate) use owner::HostOwner;
 
 /// The annotations that name a Secret or a `ConfigMap`.

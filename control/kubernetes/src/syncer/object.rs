@@ -1,11 +1,12 @@
 //! An object of the API server, reduced to what the syncer needs. The rest is never kept.
 
-use compiler::ingress::CLASS_ANNOTATIONS;
+use compiler::ingress::{CLASS_ANNOTATIONS, guards_service, may_restrict_access};
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, GENERATION_ANNOTATION, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec,
     UID_ANNOTATION,
     kinds::{
         endpoints::SERVICE_LABEL,
+        gateway_api,
         ingress::{NAMESPACE_ANNOTATION, is_setting},
         namespace::{CLUSTER_DOMAIN_ANNOTATION, IN_MESH_ANNOTATION, KUBE_SYSTEM},
         workload_entry::pod_label,
@@ -158,7 +159,13 @@ fn retain_read_metadata(resource: &mut Resource) {
     let is_ingress = matches!(resource.id.kind, Kind::Ingress | Kind::IngressClass);
     let is_of_ingress = |key: &str| is_ingress && (is_setting(key) || CLASS_ANNOTATIONS.contains(&key));
     let is_gateway = resource.id.kind == Kind::KubernetesGateway;
-    resource.annotations.retain(|key, _| is_of_mesh(key) || is_of_ingress(key) || is_gateway && is_inherited(key));
+    let guards = |key: &str, value: &str| match resource.id.kind {
+        Kind::Service => guards_service(key, value),
+        kind => kind.group() == gateway_api::GROUP && may_restrict_access(key, value),
+    };
+    resource.annotations.retain(|key, value| {
+        is_of_mesh(key) || is_of_ingress(key) || is_gateway && is_inherited(key) || guards(key, value)
+    });
     // Namespaces and workloads keep all labels, because selectors may name any of them.
     if !matches!(resource.id.kind, Kind::Namespace | Kind::WorkloadEntry) {
         resource.labels.retain(|key, _| is_of_mesh(key) || key == SERVICE_LABEL);

@@ -71,15 +71,16 @@ const MAY_RESTRICT: &str = "it configures another gateway, mesh or CNI, and may 
 
 /// The domains of the API groups of other gateways, meshes and CNIs.
 pub(super) const NETWORK_DOMAINS: &str = "\
-    agentgateway.dev alb.networking.azure.io antrea.io apisix.apache.org application-networking.k8s.aws \
-    appmesh.k8s.aws cilium.io consul.hashicorp.com contour.heptio.com elbv2.k8s.aws emissary-ingress.dev \
-    envoyproxy.io f5.com gateway.k8s.aws getambassador.io haproxy.org higress.io isovalent.com k8s.ovn.org \
-    kgateway.dev konghq.com kuadrant.io kuma.io linkerd.io networking.gke.io networking.k8s.io networking.x-k8s.io \
-    nginx.com nginx.org ngrok.com openservicemesh.io pomerium.io projectcalico.org projectcontour.io smi-spec.io \
-    solo.io traefik.containo.us traefik.io tyk.io vpcresources.k8s.aws zalando.org";
+    agentgateway.dev ako.vmware.com alb.networking.azure.io antrea.io apisix.apache.org \
+    application-networking.k8s.aws appmesh.k8s.aws cilium.io citrix.com consul.hashicorp.com contour.heptio.com \
+    elbv2.k8s.aws emissary-ingress.dev envoyproxy.io f5.com gateway.k8s.aws getambassador.io haproxy.org higress.io \
+    isovalent.com k8s.ovn.org kgateway.dev konghq.com kuadrant.io kuma.io linkerd.io networking.gke.io \
+    networking.k8s.io networking.x-k8s.io nginx.com nginx.org ngrok.com openservicemesh.io pomerium.io \
+    projectcalico.org projectcontour.io smi-spec.io solo.io traefik.containo.us traefik.io tyk.io \
+    voyager.appscode.com vpcresources.k8s.aws zalando.org";
 
-/// The edit distance up to which an API group counts as a misspelling of ours.
-const TYPOS_MAX: usize = 3;
+/// The edit distance up to which a name counts as a misspelling of ours.
+pub(super) const TYPOS_MAX: usize = 3;
 
 /// The suffixes of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", EXPERIMENTAL, "meshstore.io"];

@@ -1,10 +1,15 @@
 //! Which routes are attached to a listener or a Service port, and where their backends are.
 
+use std::sync::Arc;
+
+use ingress_nginx::{guards_service, may_restrict_access};
 use resources::{
-    Id, Kind,
+    Id, Kind, StoredResource,
     kinds::{
         MCS_GROUP,
-        gateway_api::{AttachmentPoint, Backend, ConditionError, FromNamespaces, ListenerSpec, ParentRef, Route},
+        gateway_api::{
+            AttachmentPoint, Backend, ConditionError, FromNamespaces, GROUP, ListenerSpec, ParentRef, Route,
+        },
     },
 };
 
@@ -155,6 +160,12 @@ impl<'a> Resolver<'a> {
             // A Service also needs a `ReferenceGrant` if a hostname or an `ExternalName` resolves to it.
             let reached = host.filter(|host| host.is_service() || host.is_clusterset()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
+            // The annotations of an Ingress close all of its routes, also those without a backend.
+            let own = self.snapshot.peek(route).filter(|_| route.kind.group() == GROUP);
+            check_annotations(own, may_restrict_access)?;
+            for service in target.id().iter().chain(reached) {
+                check_annotations(self.snapshot.get(service), guards_service)?;
+            }
         }
         let host = host.ok_or_else(|| ConditionError::new(NO_BACKEND, format!("there is no {target}")))?;
         if route.kind == Kind::UdpRoute {
@@ -200,4 +211,21 @@ impl<'a> Resolver<'a> {
         target.of_kinds(&[Kind::Service], "InvalidKind")?;
         Ok(format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain))
     }
+}
+
+/// Fails if a resource has an annotation by which another controller `guards` it, because our gateway would not.
+fn check_annotations(
+    stored: Option<&Arc<StoredResource>>,
+    guards: fn(&str, &str) -> bool,
+) -> Result<(), ConditionError> {
+    let Some(stored) = stored else { return Ok(()) };
+    let Some((key, _)) = stored.resource.annotations.iter().find(|(key, value)| guards(key, value)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} has the annotation {key}, which may restrict access, and which the gateway does not know. Remove it, once a \
+         RouteSettings or an AuthorizationPolicy has its protection",
+        stored.id()
+    );
+    Err(ConditionError::new("UnsupportedValue", message))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ListenerProtocol, ObjectRef, check_required, items};
 use crate::{
     document::field::{enumeration, message},
-    kinds::{check::ResourceCheck, gateway::TlsMode},
+    kinds::{check::ResourceCheck, gateway::TlsMode, other_kinds::TYPOS_MAX},
 };
 
 /// Istio's listener option that enables client certificate validation.
@@ -103,9 +103,12 @@ enumeration! {
 }
 
 impl ListenerTls {
-    /// The TLS mode that Istio's listener option selects, `SIMPLE` by default. `None` for an unknown value.
+    /// The TLS mode that Istio's listener option selects, `SIMPLE` by default. `None` for an unknown value, and
+    /// for a misspelled option.
     pub fn istio_mode(&self) -> Option<TlsMode> {
+        let is_similar = |option: &String| strsim::damerau_levenshtein(option, MODE_OPTION) <= TYPOS_MAX;
         match self.options.get(MODE_OPTION).map(String::as_str) {
+            None if self.options.keys().any(is_similar) => None,
             None | Some("SIMPLE") => Some(TlsMode::Simple),
             Some("MUTUAL") => Some(TlsMode::Mutual),
             Some("OPTIONAL_MUTUAL") => Some(TlsMode::OptionalMutual),
@@ -128,7 +131,7 @@ impl ListenerTls {
             check_required(check, format_args!("{field}.name"), &secret.name);
         }
         if self.istio_mode().is_none() {
-            let message = format!("{MODE_OPTION} has an unknown value");
+            let message = format!("{MODE_OPTION} is misspelled, or has an unknown value");
             check.error(format_args!("{field}.options"), message, "use MUTUAL, OPTIONAL_MUTUAL or ISTIO_MUTUAL");
         }
         for option in self.options.keys().filter(|option| *option != MODE_OPTION) {
