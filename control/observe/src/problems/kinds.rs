@@ -134,7 +134,7 @@ kinds! {
     PROXY_DISCONNECTED: "MeshProxyDisconnected", Warning, Some(120), 30,
         "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.",
         "Restart them, or check that their host reaches the servers with 'meshstore doctor'.";
-    POD_UNPROTECTED: "MeshPodUnprotected", Warning, Some(60), 30,
+    POD_UNPROTECTED: "MeshPodUnprotected", Critical, Some(60), 30,
         "Pods have the label of node mode, but no proxy. They cannot start, or they accept plaintext and enforce no policy.",
         "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod.";
     PROXY_UNHEALTHY: "MeshProxyUnhealthy", Warning, Some(300), 30,
@@ -152,7 +152,7 @@ kinds! {
     ISTIO_RESOURCE_REJECTED: "MeshIstioResourceRejected", Warning, Some(120), 30,
         "The mesh cannot apply a resource in a namespace of Istio. Its own callers do not follow that resource.",
         "Replace what the mesh does not support, before the namespace or its callers move. 'meshstore mesh analyze' shows more.";
-    PROTECTION_WITHOUT_TARGET: "MeshProtectionWithoutTarget", Warning, Some(120), 30,
+    PROTECTION_WITHOUT_TARGET: "MeshProtectionWithoutTarget", Critical, Some(120), 30,
         "None of the targets of a policy or of a protecting RouteSettings exists.",
         "If the target was renamed, it is unprotected now: correct targetRefs. Otherwise delete the resource.";
     SECRET_EXPIRING: "MeshSecretCertificateExpiring", Warning, Some(0), 0,

@@ -199,7 +199,7 @@ groups:
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPodUnprotected"}) == 1
     for: 60s
     keep_firing_for: 30s
-    labels: {severity: warning}
+    labels: {severity: critical}
     annotations: {summary: "Pods have the label of node mode, but no proxy. They cannot start, or they accept plaintext and enforce no policy.", description: "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod."}
   - alert: MeshProxyUnhealthy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyUnhealthy"}) == 1
@@ -235,7 +235,7 @@ groups:
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProtectionWithoutTarget"}) == 1
     for: 120s
     keep_firing_for: 30s
-    labels: {severity: warning}
+    labels: {severity: critical}
     annotations: {summary: "None of the targets of a policy or of a protecting RouteSettings exists.", description: "If the target was renamed, it is unprotected now: correct targetRefs. Otherwise delete the resource."}
   - alert: MeshSecretCertificateExpiring
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSecretCertificateExpiring"}) == 1
