@@ -346,6 +346,11 @@ impl SidecarArgs {
         if let Some(dir) = self.node_agent.clone() {
             return Box::pin(self.run_for_node_agent(&dir)).await;
         }
+        let passes_others_through = self.http_outbound.is_some() && !self.outbound_user.is_empty();
+        if self.proxy.envoy.is_some() && passes_others_through && rustix::process::geteuid().is_root() {
+            let text = "by --http-outbound, Envoy would let each --outbound-user call the host's loopback as root";
+            return Err(Failure::bad_args(text).hint("run the sidecar as the application's user, or without --envoy"));
+        }
         let (join_config, host, restarter) = self.proxy.start().await?;
         let config = self.proxy.resolve(join_config)?;
         let health = self.health.unwrap_or_else(|| config.health.clone());

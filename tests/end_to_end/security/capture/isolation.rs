@@ -125,6 +125,9 @@ async fn an_envoy_serves_no_other_user() {
     host.expect(call, "open").await;
     assert_eq!(host.run(&format!("{AS_SERVICE} {call}")).await.unwrap(), "closed\n");
     assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
+    let as_root = format!("timeout 5 meshstore proxy sidecar --http-outbound 15001 --outbound-user 1234 {envoy}");
+    let refusal = host.run(&format!("{as_root} 2>&1; true")).await.unwrap();
+    assert!(refusal.contains("loopback as root"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
