@@ -168,13 +168,13 @@ fn restart(cause: anyhow::Error) -> anyhow::Error {
 
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (args, unknown) = match &self.config_file {
-            Some(path) => (config_file::read(path, &self.given)?, Vec::new()),
-            None => (self, unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))),
+        let args = match &self.config_file {
+            Some(path) => config_file::read(path, &self.given)?,
+            None => self,
         };
         args.logging.start()?;
         args.feature_gates.warn();
-        for variable in &unknown {
+        for variable in unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
             warn!(variable, "ignoring an unknown environment variable");
         }
         let is_default = args.config_file.is_none()
