@@ -54,7 +54,8 @@ impl ExportArgs {
             to.extend(federation.peers.into_iter().map(|peer| peer.name));
             if to.is_empty() {
                 return Err(Failure::bad_args("this cluster has no peer to export to").hint(
-                    "join one first, name a later one by --to, or give --all-peers for every peer that will ever join",
+                    "join one first, or give --all-peers for every peer that will ever join. A peer that --to names \
+                     before it has joined needs --trust-domain at 'generate-token' or 'join'",
                 ));
             }
         }
