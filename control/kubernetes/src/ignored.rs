@@ -85,11 +85,59 @@ pub(crate) fn ignored_settings(
         return vec![Ignored { message, may_guard_access: true }];
     }
     let metadata = &object["metadata"];
+    let is_gateway_api = text(&object["apiVersion"]).starts_with(gateway_api::GROUP);
+    let configures_gateway = match kind {
+        "Gateway" => is_gateway_api && entries(&object["spec"]["infrastructure"]["annotations"]).next().is_none(),
+        _ => kind == "Pod" && named(&object["spec"]["containers"], CONTAINER).is_some(),
+    };
+    let of_annotation = |(key, value): (&str, &str)| {
+        let reason = match (kind, key) {
+            ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, ISTIO_REVISION_LABEL) => {
+                return None;
+            }
+            ("Pod", _) if Annotations::is_honoured_on_pod(key, value) => return None,
+            ("Pod", TEMPLATES_ANNOTATION) if value.trim() == "gateway" => {
+                if metadata["annotations"][DEFAULT_CONTAINER_ANNOTATION] == CONTAINER {
+                    return None;
+                }
+                "only a new pod with the image auto gets a gateway, in a namespace with the label meshstore.io/inject=enabled"
+            }
+            ("Namespace", _) if Annotations::is_honoured_on_namespace(key) => return None,
+            (_, PROXY_CONFIG) if configures_gateway && is_honoured_on_gateway(value) => return None,
+            (_, PROXY_CONFIG) => {
+                "only a proxy's terminationDrainDuration of at most 24h and a gateway's numTrustedProxies apply. Set the \
+                 others in a ProxySettings or the MeshConfig"
+            }
+            (_, "networking.istio.io/traffic-distribution") => "use trafficDistribution in the spec of a Service",
+            ("Gateway", SERVICE_TYPE) if is_gateway_api => {
+                let message = format!("the annotation {}", service_type(value).err()?);
+                return Some(Ignored { message, may_guard_access: true });
+            }
+            _ => "meshstore does not support it",
+        };
+        let is_read = key == PROXY_CONFIG && (kind == "Pod" || configures_gateway);
+        let effect = if is_read { "has fields without effect" } else { "has no effect" };
+        let message = format!("the annotation {key} {effect}: {reason}");
+        let is_bootstrap = (kind, key) == ("Pod", "sidecar.istio.io/bootstrapOverride");
+        Some(Ignored {
+            message,
+            may_guard_access: is_bootstrap && (has_proxy(kind, object, labels) || istio::has_proxy(object)),
+        })
+    };
+    let annotations = entries(&metadata["annotations"]).filter(|(key, _)| is_setting_of_istio(key));
+    let mut found = ignored_labels(kind, object, own_namespace, labels);
+    found.extend(annotations.filter_map(of_annotation));
+    found.sort_by_key(|setting| !setting.may_guard_access);
+    found.truncate(REPORTED_MAX);
+    found
+}
+
+fn ignored_labels(kind: &str, object: &Value, own_namespace: &str, labels: HonouredLabels) -> Vec<Ignored> {
+    let metadata = &object["metadata"];
     let namespace = text(&metadata[if kind == "Namespace" { "name" } else { "namespace" }]);
     let is_never_injected = namespace == own_namespace || NEVER_INJECTED.contains(&namespace);
     // Charts copy a label to all their objects, but it asks for a proxy only on these. It is harmless if they have one.
-    let has_proxy = has_proxy(kind, object, labels);
-    let lacks_proxy = matches!(kind, "Namespace" | "Pod") && !has_proxy;
+    let lacks_proxy = matches!(kind, "Namespace" | "Pod") && !has_proxy(kind, object, labels);
     let is_injected =
         labels.istio_injection || matches!(text(&metadata["labels"][INJECT_LABEL]), "enabled" | "disabled");
     let of_label = |(key, value): (&str, &str)| {
@@ -146,48 +194,7 @@ pub(crate) fn ignored_settings(
             _ => ignored("meshstore does not support it", false).filter(|_| is_setting_of_istio(key)),
         }
     };
-    let is_gateway_api = text(&object["apiVersion"]).starts_with(gateway_api::GROUP);
-    let configures_gateway = match kind {
-        "Gateway" => is_gateway_api && entries(&object["spec"]["infrastructure"]["annotations"]).next().is_none(),
-        _ => kind == "Pod" && named(&object["spec"]["containers"], CONTAINER).is_some(),
-    };
-    let of_annotation = |(key, value): (&str, &str)| {
-        let reason = match (kind, key) {
-            ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, ISTIO_REVISION_LABEL) => {
-                return None;
-            }
-            ("Pod", _) if Annotations::is_honoured_on_pod(key, value) => return None,
-            ("Pod", TEMPLATES_ANNOTATION) if value.trim() == "gateway" => {
-                if metadata["annotations"][DEFAULT_CONTAINER_ANNOTATION] == CONTAINER {
-                    return None;
-                }
-                "only a new pod with the image auto gets a gateway, in a namespace with the label meshstore.io/inject=enabled"
-            }
-            ("Namespace", _) if Annotations::is_honoured_on_namespace(key) => return None,
-            (_, PROXY_CONFIG) if configures_gateway && is_honoured_on_gateway(value) => return None,
-            (_, PROXY_CONFIG) => {
-                "only a proxy's terminationDrainDuration of at most 24h and a gateway's numTrustedProxies apply. Set the \
-                 others in a ProxySettings or the MeshConfig"
-            }
-            (_, "networking.istio.io/traffic-distribution") => "use trafficDistribution in the spec of a Service",
-            ("Gateway", SERVICE_TYPE) if is_gateway_api => {
-                let message = format!("the annotation {}", service_type(value).err()?);
-                return Some(Ignored { message, may_guard_access: true });
-            }
-            _ => "meshstore does not support it",
-        };
-        let is_read = key == PROXY_CONFIG && (kind == "Pod" || configures_gateway);
-        let effect = if is_read { "has fields without effect" } else { "has no effect" };
-        let message = format!("the annotation {key} {effect}: {reason}");
-        let is_bootstrap = (kind, key) == ("Pod", "sidecar.istio.io/bootstrapOverride");
-        Some(Ignored { message, may_guard_access: is_bootstrap && (has_proxy || istio::has_proxy(object)) })
-    };
-    let annotations = entries(&metadata["annotations"]).filter(|(key, _)| is_setting_of_istio(key));
-    let mut found: Vec<_> =
-        entries(&metadata["labels"]).filter_map(of_label).chain(annotations.filter_map(of_annotation)).collect();
-    found.sort_by_key(|setting| !setting.may_guard_access);
-    found.truncate(REPORTED_MAX);
-    found
+    entries(&metadata["labels"]).filter_map(of_label).collect()
 }
 
 /// Whether a pod has a proxy of the mesh, or a namespace gives one to its pods.
