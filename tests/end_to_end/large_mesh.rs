@@ -107,7 +107,7 @@ async fn without_a_control_plane_a_first_call_uses_the_standby_configuration() {
 async fn unknown_names_do_not_evict_hosts() {
     let mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=40", "host-load-timeout=1m"]).await;
-    assert_eq!(sidecar.call("s1").await, "200 v1");
+    sidecar.expect_response("s1", "200 v1").await;
     for number in 0..50 {
         assert!(sidecar.call(&format!("x{number}.default.svc.cluster.local")).await.starts_with("502 no service"));
     }
